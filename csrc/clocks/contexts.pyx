@@ -39,7 +39,7 @@ cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t cleared_at):
     cdef Py_ssize_t i, at, end = BODY + 2
     cdef list pairs = list(entries)
     if len(pairs) > LIMIT_ENTRIES or len(digest) != 16 or len(key) != 32:
-        raise ValueError("a context needs at most 64 entries, a 16-byte digest and a 32-byte key")
+        raise ValueError("cannot encode context: too many entries, or invalid digest or key length")
     memcpy(raw, <const char*>digest, BODY)
     raw[BODY], raw[BODY + 1] = 1, <int>(hint is not None) + 2 * (cleared_at != 0)
     if hint is not None:
@@ -106,7 +106,7 @@ cpdef tuple decode_put(bytes payload):
         start += <Py_ssize_t>load32(data)
         end = start + <Py_ssize_t>load32(data + 4)
     if end > size:
-        raise InvalidRequest("the payload of a put is truncated")
+        raise InvalidRequest("truncated put payload")
     return data[PUT_HEADER_BYTES:start], None if data[8] else data[end:size], data[start:end]
 
 

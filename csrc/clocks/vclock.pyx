@@ -174,7 +174,7 @@ cdef class VectorClock:
     def __init__(self, counters=(), now_ms=0):
         cdef int64_t time_ms = as_time(now_ms)
         if self.pairs_at != NULL:
-            raise TypeError("a VectorClock is immutable")
+            raise TypeError("VectorClock is immutable")
         if counters == ():
             self.allocate(0)
             return
@@ -216,7 +216,7 @@ cdef class VectorClock:
             self.count += 1
         for i in range(1, self.count):
             if order_of(&self.pairs_at[i - 1], &self.pairs_at[i]) >= 0:
-                raise InvalidRequest("an actor occurs twice")
+                raise InvalidRequest("duplicate actor in vector clock")
         return 0
 
     cdef Py_ssize_t position_of(self, const Pair* key, bint* found) noexcept:
@@ -471,23 +471,23 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
     cdef VectorClock clock
     cdef Pair pair
     if length < HEADER_BYTES or data[0] != VERSION:
-        raise CorruptRecord("not a vector clock: its header has an unknown format")
+        raise CorruptRecord("invalid vector clock: unknown header format")
     memcpy(&count, data + 1, 4)
     # A pair takes at least 19 bytes, so a false count is rejected before memory is allocated for it.
     if count > (length - HEADER_BYTES) // (PAIR_HEAD_BYTES + 2):
-        raise CorruptRecord("not a vector clock: it is truncated")
+        raise CorruptRecord("invalid vector clock: truncated data")
     clock = new_clock(count)
     for i in range(count):
         if length - at < PAIR_HEAD_BYTES + 2:
-            raise CorruptRecord("not a vector clock: it is truncated")
+            raise CorruptRecord("invalid vector clock: truncated data")
         memcpy(&pair.counter, data + at, 8)
         memcpy(&pair.time_ms, data + at + 8, 8)
         if pair.counter == 0 or pair.time_ms < 0 or data[at + 16] > KIND_STR:
-            raise CorruptRecord("not a vector clock: it holds a pair with invalid fields")
+            raise CorruptRecord("invalid vector clock: malformed entry")
         at += PAIR_HEAD_BYTES
         if data[at - 1] == KIND_INT:
             if length - at < 8:
-                raise CorruptRecord("not a vector clock: it is truncated")
+                raise CorruptRecord("invalid vector clock: truncated data")
             memcpy(&pair.order, data + at, 8)
             pair.name = NULL
             at += 8
@@ -495,17 +495,17 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
             memcpy(&size, data + at, 2)
             at += 2
             if length - at < size:
-                raise CorruptRecord("not a vector clock: it is truncated")
+                raise CorruptRecord("invalid vector clock: truncated data")
             try:
                 name = PyUnicode_DecodeUTF8(<const char*>data + at, size, NULL)
             except UnicodeDecodeError:
-                raise CorruptRecord("not a vector clock: a name is not UTF-8") from None
+                raise CorruptRecord("invalid vector clock: actor name is not UTF-8") from None
             set_actor(&pair, name)
             at += size
         clock.pairs_at[clock.count] = pair
         clock.count += 1
         if i and order_of(&clock.pairs_at[i - 1], &clock.pairs_at[i]) >= 0:
-            raise CorruptRecord("not a vector clock: its pairs are not in order")
+            raise CorruptRecord("invalid vector clock: entries are not in order")
     if at != length:
-        raise CorruptRecord("not a vector clock: it has trailing bytes")
+        raise CorruptRecord("invalid vector clock: trailing bytes")
     return clock

@@ -75,12 +75,12 @@ ENTRIES_MAX = LIMIT_ENTRIES
 COUNT_MAX = COUNT_LIMIT
 
 FAULTS = {
-    FAULT_HEADER: "its header has an unknown format",
-    FAULT_LENGTH: "its length differs from what it declares",
-    FAULT_ENTRY: "its entries are not in order",
-    FAULT_VALUE_ORDER: "its values are not in order",
-    FAULT_VALUE_UNSEEN: "it holds a value that its version vector does not cover",
-    FAULT_VALUE_FIELD: "it holds a value with invalid fields",
+    FAULT_HEADER: "unknown header format",
+    FAULT_LENGTH: "length does not match the header",
+    FAULT_ENTRY: "entries are not in order",
+    FAULT_VALUE_ORDER: "values are not in order",
+    FAULT_VALUE_UNSEEN: "value not covered by the version vector",
+    FAULT_VALUE_FIELD: "value with invalid fields",
 }
 
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
@@ -89,7 +89,7 @@ Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata paylo
 cdef inline int open_set(const Py_buffer* view, Set* out) except -1:
     cdef int fault = open_checked(<const uint8_t*>view.buf, view.len, out)
     if fault != FAULT_NONE:
-        raise CorruptRecord(f"not a version set: {FAULTS[fault]}")
+        raise CorruptRecord(f"invalid version set: {FAULTS[fault]}")
     return 0
 
 
@@ -107,7 +107,7 @@ cdef int64_t as_time(object number, str name) except? 0:
     except OverflowError:
         raise InvalidRequest(f"{name} must fit in 63 bits") from None
     if time_ms < -1:
-        raise InvalidRequest(f"{name} must be -1 or Unix milliseconds")
+        raise InvalidRequest(f"invalid {name} {time_ms}: expected -1 or a Unix time in milliseconds")
     return time_ms
 
 
@@ -155,7 +155,9 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
             actor = as_uint64(first, "an actor")
             timestamp = as_uint64(second, "a timestamp")
             if (i and actor <= last) or timestamp == 0:
-                raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
+                raise InvalidRequest(
+                    "invalid version vector: unsorted or duplicate actors, or a zero timestamp"
+                )
             last = actor
             store64(packed + i * ENTRY_BYTES, actor)
             store64(packed + i * ENTRY_BYTES + 8, timestamp)
@@ -187,7 +189,7 @@ cdef bytes assemble(
     if entry_count == 0:
         return b""
     if entry_count > COUNT_LIMIT or kept > COUNT_LIMIT:
-        raise LimitReached(f"a version set holds at most {COUNT_LIMIT} entries and as many values")
+        raise LimitReached(f"version set too large: more than {COUNT_LIMIT} entries or values")
     total += HEADER_BYTES + entry_count * ENTRY_BYTES + kept * HEAD_BYTES
     result = PyBytes_FromStringAndSize(NULL, total)
     out_head = <uint8_t*>PyBytes_AS_STRING(result)
@@ -255,7 +257,7 @@ def encode(entries, values):
     cdef int fault
     try:
         if entry_count > COUNT_LIMIT or value_count > COUNT_LIMIT:
-            raise InvalidRequest(f"a version set holds at most {COUNT_LIMIT} entries and as many values")
+            raise InvalidRequest(f"version set too large: more than {COUNT_LIMIT} entries or values")
         packed_entries = PyBytes_FromStringAndSize(<const char*>packed, entry_count * ENTRY_BYTES)
     finally:
         PyMem_Free(packed)
@@ -278,7 +280,7 @@ def encode(entries, values):
     result = b"".join([PyBytes_FromStringAndSize(<const char*>header, HEADER_BYTES), packed_entries, *heads, *bodies])
     fault = open_checked(<const uint8_t*>PyBytes_AS_STRING(result), len(result), &checked)
     if fault != FAULT_NONE:
-        raise InvalidRequest(f"not a version set: {FAULTS[fault]}")
+        raise InvalidRequest(f"invalid version set: {FAULTS[fault]}")
     return result
 
 
@@ -483,12 +485,12 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
     cdef list found = []
     cdef bytearray prints = bytearray(8 * count)
     if len(name_sizes) != 4 * count or len(set_sizes) != 4 * count:
-        raise ValueError("the lengths do not match the number of records")
+        raise ValueError("length arrays do not match the number of records")
     for i in range(count):
         memcpy(&name_bytes, PyBytes_AS_STRING(name_sizes) + 4 * i, 4)
         memcpy(&set_bytes, PyBytes_AS_STRING(set_sizes) + 4 * i, 4)
         if <Py_ssize_t>name_bytes > len(names) - name_at or <Py_ssize_t>set_bytes > len(sets) - set_at:
-            raise ValueError("the lengths reach beyond the records")
+            raise ValueError("declared record lengths exceed the buffer size")
         if set_bytes and <Py_ssize_t>name_bytes > len(key) \
                 and memcmp(PyBytes_AS_STRING(names) + name_at, PyBytes_AS_STRING(key), len(key)) == 0:
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
@@ -520,7 +522,7 @@ def fingerprints(Py_ssize_t count, digests, data, offsets):
                 prints = PyByteArray_FromStringAndSize(NULL, 8 * count)
                 for i in range(count):
                     if at[i] < 0 or at[i + 1] < at[i] or at[i + 1] > sets.len:
-                        raise ValueError("offsets must ascend and lie within data")
+                        raise ValueError("offsets are unsorted or out of bounds")
                     if open_checked(<const uint8_t*>sets.buf + at[i], at[i + 1] - at[i], &source) != FAULT_NONE:
                         raise CorruptRecord(f"record {i} is not a version set")
                     store64(
@@ -646,9 +648,7 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
             new.timestamp <= greatest_timestamp(source.entries, source.entry_count)
             or new.timestamp <= greatest_timestamp(packed, cover_count)
         ):
-            raise InvalidRequest(
-                "the timestamp of a write must be greater than every timestamp in its version set and context"
-            )
+            raise InvalidRequest("stale write timestamp: not newer than the version set and context")
         entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
         if 2 * entries_bytes + source.value_count > STACK_BYTES:
             united = <uint8_t*>PyMem_Malloc(2 * entries_bytes + source.value_count)
@@ -786,7 +786,7 @@ cdef bytes join(Set* left, Set* right, Walk* walk):
     cdef bytes result
     cdef uint8_t* out
     if entry_count > COUNT_LIMIT or walk.value_count > COUNT_LIMIT:
-        raise LimitReached(f"a version set holds at most {COUNT_LIMIT} entries and as many values")
+        raise LimitReached(f"version set too large: more than {COUNT_LIMIT} entries or values")
     result = PyBytes_FromStringAndSize(
         NULL, HEADER_BYTES + entry_count * ENTRY_BYTES + walk.value_count * HEAD_BYTES + walk.body_total
     )

@@ -43,7 +43,7 @@ cdef enum:
     GROWTH_MIN = 4096
     REPLY = 128           # the bit of a reply in a kind
 
-cdef str NOT_WHOLE = "a frame ends in the middle of a message"
+cdef str NOT_WHOLE = "truncated message in frame"
 cdef uint64_t LENGTH_MAX = 0xFFFFFFFF - HEAD
 
 crc32c_prepare()
@@ -120,7 +120,7 @@ cdef class Writer:
 
     def __cinit__(self, uint64_t payload_bytes_max):
         if payload_bytes_max > LENGTH_MAX:
-            raise ValueError(f"a payload must be 0 to {LENGTH_MAX} bytes")
+            raise ValueError(f"frame limit out of range: expected 0 to {LENGTH_MAX}")
         self.payload_bytes_max = payload_bytes_max
         self.limit = payload_bytes_max
         self.joined_max = min(HEAD + payload_bytes_max, <uint64_t>JOINED_MAX)
@@ -211,7 +211,7 @@ cdef class Writer:
 def encode(int kind, uint64_t request, parts not None):
     cdef Writer writer = Writer(LENGTH_MAX)
     if not writer.add(kind, request, parts, LENGTH_MAX):
-        raise ValueError(f"a payload must be at most {LENGTH_MAX} bytes")
+        raise ValueError(f"payload too large: the limit is {LENGTH_MAX} bytes")
     return writer.take()
 
 
@@ -236,7 +236,7 @@ cdef class Reader:
 
     def __init__(self, uint64_t payload_bytes_max, Py_ssize_t greetings=0, uint64_t greeting_bytes_max=0):
         if payload_bytes_max > LENGTH_MAX or greeting_bytes_max > LENGTH_MAX or greetings < 0:
-            raise ValueError(f"a payload must be 0 to {LENGTH_MAX} bytes")
+            raise ValueError(f"frame limit out of range: expected 0 to {LENGTH_MAX}")
         self.payload_bytes_max = payload_bytes_max
         self.limit = payload_bytes_max
         self.greetings = greetings
@@ -343,7 +343,7 @@ cdef class Reader:
         memcpy(&crc, header + COVERED, 4)
         if crc != ~state:
             memcpy(&length, header, 4)
-            raise ProtocolError(f"a frame of {length} bytes fails its checksum")
+            raise ProtocolError(f"checksum mismatch in a frame of {length} bytes")
         self.traffic.frames_in += 1
         if self.greetings:
             self.greetings -= 1
@@ -355,14 +355,16 @@ cdef class Reader:
         cdef uint64_t limit = HEAD + (self.greeting_limit if self.greetings else self.limit)
         memcpy(&length, header, 4)
         if header[0] == 0x16 and header[1] == 3 and header[5] == 1:
-            raise ProtocolError("it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
+            raise ProtocolError(
+                "the peer speaks TLS, and this node does not: set --tls-cert on all nodes or none"
+            )
         if header[4] == 0 or header[6] != 0 or header[7] != 0:
             raise ProtocolError("received data that is not a frame of the internode protocol")
         if header[4] != OUR_VERSION:
             raise ProtocolError(
-                f"it speaks version {header[4]} of the internode protocol, but this node speaks version "
-                f"{OUR_VERSION}: stop all nodes, then start all of them with the same version of Sadik; "
-                "no data is lost"
+                f"the peer speaks version {header[4]} of the internode protocol, but this node speaks "
+                f"version {OUR_VERSION}: stop all nodes, then start all of them with the same version of "
+                "Sadik; no data is lost"
             )
         if header[5] != 0 or length < HEAD:
             raise ProtocolError("received data that is not a frame of the internode protocol")
@@ -375,7 +377,7 @@ cdef object message(const uint8_t* head, bytes payload):
     cdef uint64_t request
     memcpy(&request, head + 1, 8)
     if head[0] == 0:
-        raise ProtocolError("a message has the invalid kind 0")
+        raise ProtocolError("invalid message kind 0")
     cdef Frame frame = Frame.__new__(Frame)
     frame.kind, frame.request, frame.payload = head[0], request, payload
     return frame

@@ -64,10 +64,10 @@ cdef class Selected:
         self.index = <const int32_t*>self.view.buf
         self.count = self.view.len // 4
         if not 1 <= self.count <= COUNT_LIMIT:
-            raise ValueError(f"a packet must have 1 to {COUNT_LIMIT} operations")
+            raise ValueError(f"invalid operation count for a packet: expected 1 to {COUNT_LIMIT}")
         for i in range(self.count):
             if not 0 <= self.index[i] < batch.count:
-                raise ValueError(f"there is no operation {self.index[i]}")
+                raise ValueError(f"operation index {self.index[i]} is out of range")
 
     def __dealloc__(self):
         if self.held:
@@ -81,7 +81,7 @@ cdef class Selected:
         for j in range(self.count):
             i = self.index[j]
             if start[i] < 0 or length[i] < 0 or length[i] > limit or start[i] > limit - length[i] or length[i] >> 31:
-                raise ValueError("a name or payload lies outside the batch")
+                raise ValueError("name or payload is out of bounds of the batch's data")
             total += length[i]
         return total
 
@@ -118,12 +118,12 @@ cpdef bytes encode_sets(Batch batch, index, int reason, bytes owner=b""):
     cdef uint8_t* lengths
     cdef bytes packet
     if not 0 <= reason <= 255 or len(owner) > 255:
-        raise ValueError("reason must be a byte, and owner at most 255 bytes")
+        raise ValueError("reason code or owner length is out of range (0 to 255)")
     for j in range(chosen.count):
         start = offsets[chosen.index[j]]
         length = offsets[chosen.index[j] + 1] - start
         if start < 0 or length <= 0 or length >> 31 or start > available - length:
-            raise ValueError("an operation has no version set")
+            raise ValueError("cannot encode an operation that has no version set")
         total += length
     packet = PyBytes_FromStringAndSize(NULL, SETS_HEADER + len(owner) + 24 * chosen.count + names + total)
     out = <uint8_t*>PyBytes_AS_STRING(packet)
@@ -153,7 +153,7 @@ def pass_sets(Batch batch not None, index, int reason):
     cdef uint8_t* out = <uint8_t*>PyBytes_AS_STRING(packet)
     cdef uint8_t* lengths
     if not 0 <= reason <= 255:
-        raise ValueError("reason must be a byte")
+        raise ValueError("reason code is out of range (0 to 255)")
     memset(out, 0, SETS_HEADER)
     store32(out, <uint32_t>chosen.count)
     out[4] = <uint8_t>reason
@@ -172,7 +172,7 @@ def join_sets(scans not None, int reason):
             raise ValueError("digests and lengths do not match the number of version sets")
         count += part
     if count > COUNT_LIMIT or not 0 <= reason <= 255:
-        raise ValueError("a packet must have at most 2**24 version sets, and a one-byte reason")
+        raise ValueError("cannot encode packet: too many version sets, or invalid reason code")
     if count == 0:
         return b""
     memset(header, 0, SETS_HEADER)
@@ -245,10 +245,10 @@ cpdef bytes encode_answers(Batch batch, Py_ssize_t first, Py_ssize_t stop, bytes
     cdef uint8_t* out
     cdef bytes packet
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a valid range of {batch.count} operations")
+        raise ValueError(f"invalid range {first} to {stop} for a batch of {batch.count} operations")
     for i in range(first, stop):
         if lengths[i] < 0 or lengths[i] >> 31 or starts[i] < 0 or starts[i] > available - lengths[i]:
-            raise ValueError("a value lies outside the batch")
+            raise ValueError("value is out of bounds of the values buffer")
         if status[i] == OK_STATUS:
             total += lengths[i]
     packet = PyBytes_FromStringAndSize(NULL, ANSWERS_HEADER + 5 * count + len(failures) + total)
@@ -280,11 +280,11 @@ cpdef bytes encode_differences(compared, Py_ssize_t first, Py_ssize_t stop):
     cdef uint8_t* out
     cdef bytes packet
     if not 0 <= first <= stop <= PyByteArray_GET_SIZE(status) or 8 * (stop + 1) > PyByteArray_GET_SIZE(set_offsets):
-        raise ValueError(f"{first} to {stop} is not a valid range of the compared records")
+        raise ValueError(f"invalid record range {first} to {stop}")
     for i in range(first, stop):
         worst |= <uint8_t>PyByteArray_AS_STRING(status)[i]
         if offsets[i] < 0 or offsets[i + 1] < offsets[i] or offsets[i + 1] > PyByteArray_GET_SIZE(sets):
-            raise ValueError("a version set lies outside the sets buffer")
+            raise ValueError("version set is out of bounds of its buffer")
     if not worst:
         return b""
     packet = PyBytes_FromStringAndSize(NULL, 5 * count + offsets[stop] - offsets[first])
@@ -324,13 +324,13 @@ cdef Py_ssize_t open_packets(list packets, Py_ssize_t header, Py_ssize_t least) 
         raise ValueError("no packets")
     for packet in packets:
         if len(packet) < header:
-            raise ProtocolError("a packet is shorter than its header")
+            raise ProtocolError("truncated packet header")
         part = load32(<const uint8_t*>PyBytes_AS_STRING(packet))
         if part == 0 or part > (len(packet) - header) // least:
             raise ProtocolError("a packet's operation count does not match its length")
         count += part
     if count > COUNT_LIMIT:
-        raise ProtocolError(f"packets hold more than {COUNT_LIMIT} operations")
+        raise ProtocolError(f"too many operations in packets: the limit is {COUNT_LIMIT}")
     return count
 
 
@@ -361,7 +361,7 @@ cdef int locate_slices(
         if names:
             head = 1 + <Py_ssize_t>at[0] if length else 0
             if head < 2 or length < head + 2 or ((<Py_ssize_t>at[head]) << 8 | at[head + 1]) > length - head - 2:
-                raise ProtocolError("a packet holds a record name that is not a valid bucket and key")
+                raise ProtocolError("invalid record name in packet")
         else:
             batch.longest = max(batch.longest, length)
         at += length
@@ -441,7 +441,7 @@ cpdef tuple decode_operations(list packets):
                 ) and times[base + i] == -1
             is_valid = is_valid and (has_text(kinds[i]) or payloads[base + i] == payload_of(kinds[i]))
             if not is_valid:
-                raise ProtocolError("a packet holds an unknown operation kind")
+                raise ProtocolError("unknown or malformed operation in packet")
             batch.writes += kinds[i] & WRITE_BITS != 0
         base += part
         position += len(packet)
@@ -484,7 +484,7 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
     cdef const uint8_t* values
     cdef Py_ssize_t j, i, length, failure_bytes, value_bytes, total = 0, count = chosen.count
     if len(packet) < ANSWERS_HEADER:
-        raise ProtocolError("a response is shorter than its header")
+        raise ProtocolError("truncated response header")
     failure_bytes, value_bytes = load32(start + 4), load64(start + 8)
     if (
         load32(start) != count
@@ -500,13 +500,13 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
         length = load32(lengths + 4 * j)
         total += length
         if status[j] > FAILED_STATUS or (length and status[j] != OK_STATUS):
-            raise ProtocolError("a response has an unknown status, or a value for an operation that returns none")
+            raise ProtocolError("invalid response: unknown status or unexpected value")
         if status[j] == NOTHING_STATUS and batch_kinds[chosen.index[j]] in (SET_KIND, APPEND_KIND, SCORE_KIND):
-            raise ProtocolError("a response to a write has the status for a missing value")
+            raise ProtocolError("invalid response: unexpected not-found status for a write")
         if status[j] == OK_STATUS and batch_kinds[chosen.index[j]] == LOOK_KIND and length != 16:
-            raise ProtocolError("a response to a LOOK operation does not hold two numbers")
+            raise ProtocolError("invalid response to a LOOK operation: expected 16 bytes")
         if status[j] == FAILED_STATUS and not failure_bytes:
-            raise ProtocolError("a response reports a failure without a reason")
+            raise ProtocolError("invalid response: failure status without an error message")
     if total != value_bytes:
         raise ProtocolError("the value lengths in a response do not match its size")
     if wanted is not None:
@@ -540,10 +540,10 @@ def decode_differences(bytes packet not None, Py_ssize_t count):
     for i in range(count):
         length = load32(status + count + 4 * i)
         if status[i] > 2 or length > len(packet) - at:
-            raise ProtocolError("the lengths in a read response do not match its size")
+            raise ProtocolError("invalid read response: length mismatch or unknown status")
         if status[i]:
             differences.append((i, status[i], PyBytes_FromStringAndSize(<const char*>status + at, length)))
         at += length
     if at != len(packet):
-        raise ProtocolError("the lengths in a read response do not match its size")
+        raise ProtocolError("invalid read response: length mismatch or unknown status")
     return differences

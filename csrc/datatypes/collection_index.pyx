@@ -217,7 +217,7 @@ cdef class CollectionIndex:
 
     cdef int fail(self) except -1:
         self.is_outdated = True
-        raise Misrouted("the collection has changed while it was read; nothing was done")
+        raise Misrouted("the collection changed while it was being read; nothing was done")
 
     cdef inline bytes name(self, const Element* element):
         if element.flags & NAME_ON_DISK:
@@ -612,7 +612,7 @@ cdef class CollectionIndex:
                 name_end += name_length
                 value_end += value_length
                 if name_end > views[3].len or value_end > views[4].len:
-                    raise ValueError("names or values are shorter than their lengths say")
+                    raise ValueError("declared lengths exceed the names or values buffer")
                 if self.is_own_element(name, name_length):
                     if open_checked(value, value_length, &source) != FAULT_NONE:
                         raise CorruptRecord("the record of an element is not a valid version set")
@@ -771,7 +771,7 @@ cdef class CollectionIndex:
         cdef list found = []
         cdef Py_ssize_t i, stop
         if not 0 <= bits <= PARTS_MAX or not 0 <= part < <Py_ssize_t>1 << bits:
-            raise ValueError(f"there is no part {part} of 2**{bits}")
+            raise ValueError(f"part {part} is out of range for 2**{bits} parts")
         # There are 2**(bits + 1) halves of buckets.
         i = part << (self.bits + 1 - bits) if self.bits + 1 >= bits else part >> (bits - self.bits - 1)
         stop = (part + 1) << (self.bits + 1 - bits) if self.bits + 1 >= bits else i + 1
@@ -973,7 +973,7 @@ cdef class CollectionIndex:
         cdef Py_ssize_t first, stop
         self.check_sorted()
         if isnan(low) or isnan(high):
-            raise ValueError("a bound must be a number")
+            raise ValueError("score bound is not a number (NaN)")
         first = rank_of_score(&self.order, low, low_open)
         stop = rank_of_score(&self.order, high, not high_open)
         return first, max(first, stop)
@@ -1080,7 +1080,7 @@ cdef class CollectionIndex:
         cdef Element* element
         self.check_sorted()
         if not 0 <= rank < self.count:
-            raise IndexError(f"there is no rank {rank}")
+            raise IndexError(f"rank {rank} is out of range")
         copy_ranks(&self.order, rank, 1, &element)
         return self.name(element)
 
@@ -1092,7 +1092,7 @@ cdef class CollectionIndex:
             checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
         )
         if self.kind < LIST:
-            raise ValueError("this collection type has no ordered values")
+            raise ValueError("operation requires a list or stream")
         block = self.order.count if reverse else 0
         index = 0 if reverse else -1
         for i in range(count):

@@ -188,7 +188,7 @@ cdef int take_all(uint8_t* registers, payloads) except -1:
         is_read = take(registers, <const uint8_t*>view.buf, view.len)
         PyBuffer_Release(&view)
         if not is_read:
-            raise CorruptRecord("not a HyperLogLog")
+            raise CorruptRecord("invalid HyperLogLog encoding")
     return 0
 
 

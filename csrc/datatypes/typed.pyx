@@ -32,7 +32,7 @@ cdef object VALUE = Value, VIEW = View
 
 cdef int open_set(const Py_buffer* view, Set* out) except -1:
     if open_checked(<const uint8_t*>view.buf, view.len, out) != FAULT_NONE:
-        raise CorruptRecord("not a version set")
+        raise CorruptRecord("invalid version set")
     return 0
 
 
@@ -135,9 +135,7 @@ cpdef bytes increment(
     try:
         open_set(&view, &source)
         if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= cleared_at:
-            raise InvalidRequest(
-                "the timestamp of an increment must be greater than every timestamp in the version set"
-            )
+            raise InvalidRequest("stale increment timestamp: not newer than the version set")
         result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
         length = put_increment(
             <uint8_t*>PyBytes_AS_STRING(result), &source, cleared_at, actor, &timestamp, units, earliest,

@@ -171,7 +171,7 @@ cdef class Keydir:
             raise ValueError(f"size {size} exceeds the mapped view of {held.nbytes} bytes")
         cdef bytearray cached = None if residency is None else residency.cached
         if cached is not None and len(cached) << (BLOCK_BITS + 3) < held.nbytes:
-            raise ValueError("the bitmap of cached blocks is too short")
+            raise ValueError("the cached-block bitmap is too short for the segment")
         for handle in range(self.segments_capacity):
             if not self.segments[handle].attached:
                 break
@@ -207,7 +207,9 @@ cdef class Keydir:
     def detach(self, uint32_t segment):
         self.check_segment(segment)
         if self.segments[segment].records:
-            raise ValueError(f"{self.segments[segment].records} keys still point to segment {segment}")
+            raise ValueError(
+                f"cannot detach segment {segment}: {self.segments[segment].records} keys still refer to it"
+            )
         view = self.views[segment][0]
         self.segments[segment].attached = False
         self.views[segment] = None
@@ -225,7 +227,7 @@ cdef class Keydir:
 
     cdef int check_segment(self, uint32_t segment) except -1:
         if segment >= self.segments_capacity or not self.segments[segment].attached:
-            raise ValueError(f"no segment {segment} is attached")
+            raise ValueError(f"segment {segment} is not attached")
         return 0
 
     # Spaces
@@ -534,7 +536,7 @@ cdef class Keydir:
         cdef record_header header
         cdef index_entry entry
         if base + size > self.segments[segment].mapped_bytes or base + size > 0x100000000:
-            raise ValueError(f"records up to {base + size} reach beyond segment {segment}")
+            raise ValueError(f"records extend past the end of segment {segment}, to offset {base + size}")
         cdef uint8_t* cached = self.segments[segment].cached
         cdef uint64_t block
         if cached != NULL and size:
@@ -544,10 +546,10 @@ cdef class Keydir:
             if at == ahead:
                 ahead = self.prefetch_records(data, at, size)
             if size - at < RECORD_HEADER:
-                raise ValueError("the data ends in the middle of a record header")
+                raise ValueError("truncated record header")
             memcpy(&header, data + at, RECORD_HEADER)
             if record_bytes(&header) > size - at or header.seq == 0:
-                raise ValueError("the data ends in the middle of a record")
+                raise ValueError("truncated or invalid record")
             memcpy(entry.digest, header.digest, 16)
             entry.seq = header.seq
             entry.offset = <uint32_t>(base + at)
@@ -677,7 +679,7 @@ cdef class Keydir:
                 base + <uint64_t>view.len > self.segments[target].mapped_bytes
                 or base + <uint64_t>view.len > 0x100000000
             ):
-                raise ValueError(f"records reach beyond segment {target}")
+                raise ValueError(f"records extend past the end of segment {target}")
             while at + RECORD_HEADER <= <uint64_t>view.len:
                 if at == ahead:
                     ahead = self.prefetch_records(<const uint8_t*>view.buf, at, view.len)
@@ -742,7 +744,7 @@ cdef class Keydir:
             acquire(digest, &view, 0, "digest")
             try:
                 if view.len != 16:
-                    raise ValueError(f"digest has {view.len} bytes, but 16 are needed")
+                    raise ValueError(f"invalid digest: expected 16 bytes, got {view.len}")
                 memcpy(&high, view.buf, 8)
                 memcpy(&low, <uint8_t*>view.buf + 8, 8)
             finally:
@@ -958,7 +960,7 @@ cdef class Keydir:
         value = PyBytes_FromStringAndSize(NULL, probe.header.value_length)
         probe.target = <uint8_t*>PyBytes_AS_STRING(value)
         if guard_run(read_body, &probe) != 0 or not probe.intact:
-            raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: the record fails its checksum")
+            raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: record checksum mismatch")
         return value
 
     def read_batch(self, Py_ssize_t count, digests, int64_t bytes_max):
@@ -1011,7 +1013,7 @@ cdef class Keydir:
                 probe.header.value_length = work.plans[i].value_length
                 probe.header.body_crc = work.plans[i].body_crc
                 if guard_run(read_body, &probe) != 0 or not probe.intact:
-                    raise CorruptRecord("a record fails its checksum")
+                    raise CorruptRecord("record checksum mismatch")
                 found[i] = value
             first = stop
         return found
@@ -1124,7 +1126,7 @@ cdef class Keydir:
         walk.stretch = STRETCHES
         walk.found_none = False
         if (len(low_bound) != 16 and not first) or len(high_bound) != 16:
-            raise ValueError("scan bounds must be 16-byte digests; only the first may be empty")
+            raise ValueError("invalid scan bounds: expected 16-byte digests (the start may be empty)")
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
         if not first:

@@ -58,7 +58,7 @@ cdef class Mapping:
 
 def map_file(int fd, Py_ssize_t length):
     if length < 1:
-        raise ValueError(f"cannot map {length} bytes")
+        raise ValueError(f"cannot map {length} bytes: the length must be positive")
     cdef Mapping mapping = Mapping.__new__(Mapping)
     cdef void* address
     with nogil:

@@ -78,7 +78,7 @@ def crc32c(data, seed=0):
 
 cdef int check_lengths(Py_ssize_t digest, Py_ssize_t name, Py_ssize_t value) except -1:
     if digest != 16:
-        raise ValueError(f"digest has {digest} bytes, but 16 are needed")
+        raise ValueError(f"invalid digest: expected 16 bytes, got {digest}")
     if name > <Py_ssize_t>RECORD_NAME_MAX:
         raise ValueError(f"name must be at most {RECORD_NAME_MAX} bytes, not {name}")
     if value > <Py_ssize_t>RECORD_VALUE_MAX:
@@ -90,7 +90,7 @@ cdef int check_bounds(uint64_t offset, uint64_t seq, uint64_t count, uint64_t le
     if seq < 1 or seq > RECORD_SEQ_MAX or count > RECORD_SEQ_MAX - seq + 1:
         raise ValueError(f"sequence number {seq} is outside 1..2**48-1")
     if offset > 0xffffffff or offset + length > 0x100000000:
-        raise OverflowError(f"records of {length} bytes at offset {offset} reach beyond 4 GiB")
+        raise OverflowError(f"{length} bytes at offset {offset} exceed the 4 GiB segment size limit")
     return 0
 
 
@@ -191,15 +191,15 @@ cdef class Codec:
         cdef uint8_t* target
         cdef bytes out
         if offsets[0] < 0 or offsets[count] > views[4].len:
-            raise ValueError("value_offsets reach outside of values")
+            raise ValueError("value_offsets are out of bounds")
         for i in range(count):
             length = offsets[i + 1] - offsets[i]
             if length < 0 or offsets[i + 1] > views[4].len:
-                raise ValueError(f"value_offsets decrease or reach outside of values at operation {i}")
+                raise ValueError(f"value_offsets are unsorted or out of bounds at operation {i}")
             if length == 0:
                 continue
             if starts[i] < 0 or lengths[i] < 0 or starts[i] > views[1].len or lengths[i] > views[1].len - starts[i]:
-                raise ValueError(f"name of operation {i} reaches outside of names")
+                raise ValueError(f"record name of operation {i} is out of bounds")
             if flags[i] & ~FLAG_DEAD_:
                 raise ValueError(f"flags {flags[i]} of operation {i} are reserved for the engine")
             check_lengths(16, lengths[i], length)
@@ -241,7 +241,7 @@ cdef class Codec:
         cdef bytes out = PyBytes_FromStringAndSize(NULL, (size // RECORD_HEADER + 1) * sizeof(index_entry))
         cdef index_entry* entries = <index_entry*>PyBytes_AS_STRING(out)
         if base > 0xffffffff or end > 0x100000000 or end < base or size > end - base:
-            raise ValueError(f"data of {size} bytes at {base} does not end by {end}")
+            raise ValueError(f"{size} bytes at offset {base} extend past the segment end {end}")
         memset(&entry, 0, sizeof(entry))
         while True:
             if base + at == end:
@@ -301,7 +301,7 @@ cdef class Codec:
         acquire(data, &view, 0, "data")
         try:
             if start < base or start - base > <uint64_t>view.len:
-                raise ValueError(f"start {start} is outside of the data at {base}")
+                raise ValueError(f"start offset {start} is out of bounds")
             with nogil:
                 cursor = <const uint8_t*>view.buf + (start - base)
                 last = <const uint8_t*>view.buf + view.len - RECORD_HEADER
@@ -327,18 +327,18 @@ cdef class Codec:
         acquire(data, &view, 0, "data")
         try:
             if offset < base or offset - base > <uint64_t>view.len:
-                raise ValueError(f"offset {offset} is outside of the data at {base}")
+                raise ValueError(f"offset {offset} is out of bounds")
             available = view.len - (offset - base)
             record = <const uint8_t*>view.buf + (offset - base)
             if available < RECORD_HEADER:
-                raise CorruptRecord(f"no record at offset {offset}: {available} bytes are too few for a header")
+                raise CorruptRecord(f"no record at offset {offset}: truncated header ({available} bytes)")
             memcpy(&header, record, RECORD_HEADER)
             if not record_header_valid(&self.salt, offset, &header):
-                raise CorruptRecord(f"no record at offset {offset}: its header fails its checksum")
+                raise CorruptRecord(f"no record at offset {offset}: header checksum mismatch")
             name_length = record_name_length(&header)
             if record_bytes(&header) > available or header.body_crc != record_body_crc(
                     record + RECORD_HEADER, name_length, record + RECORD_HEADER + name_length, header.value_length):
-                raise CorruptRecord(f"the record at offset {offset} fails its checksum")
+                raise CorruptRecord(f"checksum mismatch in the record at offset {offset}")
             return Record(
                 header.seq, header.digest[:16], header.space, record_flags(&header),
                 record[RECORD_HEADER:RECORD_HEADER + name_length],
@@ -378,7 +378,7 @@ cdef class Codec:
             if mask[i]:
                 if lines[i].offset < base or lines[i].offset - base > <uint64_t>data.len or \
                         lines[i].length > data.len - (lines[i].offset - base) or lines[i].length < RECORD_HEADER:
-                    raise ValueError(f"entry {i} lies outside of the data at {base}")
+                    raise ValueError(f"index entry {i} is out of bounds")
                 total += lines[i].length
         check_bounds(offset, 1, 0, total)
         out = PyBytes_FromStringAndSize(NULL, total)
@@ -392,7 +392,7 @@ cdef class Codec:
                 not record_header_valid(&source.salt, lines[i].offset, &header)
                 or record_bytes(&header) != lines[i].length
             ):
-                raise CorruptRecord(f"the record at offset {lines[i].offset} fails its checksum")
+                raise CorruptRecord(f"checksum mismatch in the record at offset {lines[i].offset}")
             record_seal(&self.salt, offset + at, &header)
             memcpy(target + at, &header, RECORD_HEADER)
             # The body keeps its original CRC, so any corruption remains detectable in the copy.

@@ -40,7 +40,7 @@ cdef inline int acquire(object source, Py_buffer* view, Py_ssize_t need, str nam
     take_buffer(source, view)
     if view.len < need:
         PyBuffer_Release(view)
-        raise ValueError(f"{name} has {view.len} bytes, but {need} are needed")
+        raise ValueError(f"{name} is too short: expected {need} bytes, got {view.len}")
     return 0
 
 
@@ -49,7 +49,7 @@ cdef inline int acquire_writable(object source, Py_buffer* view, Py_ssize_t need
     PyObject_GetBuffer(source, view, PyBUF_SIMPLE | PyBUF_WRITABLE)
     if view.len < need:
         PyBuffer_Release(view)
-        raise ValueError(f"{name} has {view.len} bytes, but {need} are needed")
+        raise ValueError(f"{name} is too short: expected {need} bytes, got {view.len}")
     return 0
 
 

@@ -778,10 +778,10 @@ cdef Py_ssize_t measure(Batch batch, const Answers* answers, Py_ssize_t first, P
     """The length of a run's replies, or -1 if an operation did not complete."""
     cdef Py_ssize_t total
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a valid range of operations")
+        raise ValueError(f"invalid operation range {first} to {stop}")
     total = measure_run(answers, first, stop)
     if total == OUT_OF_BOUNDS:
-        raise ValueError("a value lies outside the values buffer")
+        raise ValueError("value is out of bounds of the values buffer")
     return total
 
 
@@ -810,7 +810,7 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
     cdef list words, commands = []
     open_commands(batch, &answers)
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a valid range of operations")
+        raise ValueError(f"invalid operation range {first} to {stop}")
     while first < stop:
         row = answers.commands[first] & 255
         if row >= ROWS:
@@ -855,7 +855,7 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
                 words += [b"PX", b"%d" % ttl_ms]
         elif FAST_ROWS[row].reply == AS_RANGE:
             if range_of(&answers, first, span) < 0:
-                raise ValueError("a range lies outside of data")
+                raise ValueError("GETRANGE arguments are out of bounds of the batch's data")
             words += [b"%d" % span[0], b"%d" % span[1]]
         commands.append((first, command_end, words))
         first = command_end

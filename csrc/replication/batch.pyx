@@ -175,7 +175,9 @@ cdef class Batch:
         ):
             raise ValueError(f"operation kind {kind} is not valid for client requests")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET_KIND, CLAIM_KIND, CONTEXT_PUT_KIND)):
-            raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
+            raise ValueError(
+                f"invalid ttl_ms {ttl_ms}: expected -1, or a positive TTL for SET, CLAIM or CONTEXT_PUT"
+            )
         if self.previous is not None:
             raise ValueError("cannot add operations to a batch after link()")
         self.check_filled()
@@ -184,9 +186,7 @@ cdef class Batch:
             acquire(payload, &payload_view, 0, "payload")
             try:
                 if not has_text(kind) and payload_view.len != payload_of(kind):
-                    raise ValueError(
-                        "invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte"
-                    )
+                    raise ValueError(f"invalid payload length for operation kind {kind}")
                 if (
                     self.count == self.operations_max
                     or name_view.len > self.bytes_max - self.used
@@ -213,7 +213,7 @@ cdef class Batch:
         cdef int64_t* offsets
         for digest, name, encoded in items:
             if len(digest) != 16:
-                raise ValueError("a digest must be 16 bytes")
+                raise ValueError("invalid digest: expected 16 bytes")
             out = batch.reserve(len(name) + (len(encoded) if merging else 0))
             memcpy(out, PyBytes_AS_STRING(name), len(name))
             if merging:
@@ -241,17 +241,17 @@ cdef class Batch:
         cdef int64_t start, length
         self.check_filled()
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
         start = (<int64_t*>PyByteArray_AS_STRING(starts))[index]
         length = (<int64_t*>PyByteArray_AS_STRING(lengths))[index]
         if start < 0 or length < 0 or length > len(self.data) - start:
-            raise ValueError("a slice lies outside of data")
+            raise ValueError("slice is out of bounds of the batch's data")
         return PyBytes_FromStringAndSize(<const char*>self.text() + start, length)
 
     def digest(self, Py_ssize_t index):
         self.check_filled()
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
         return PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self.digests) + 16 * index, 16)
 
     def name(self, Py_ssize_t index):
@@ -263,18 +263,18 @@ cdef class Batch:
     def value(self, Py_ssize_t index):
         self.check()
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
         cdef int64_t start = (<int64_t*>PyByteArray_AS_STRING(self.value_starts))[index]
         cdef int64_t length = (<int64_t*>PyByteArray_AS_STRING(self.value_lengths))[index]
         if start < 0 or length < 0 or start > len(self.values) - length:
-            raise ValueError("a slice lies outside of data")
+            raise ValueError("slice is out of bounds of the batch's data")
         return PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self.values) + start, length)
 
     def set(self, Py_ssize_t index):
         cdef const int64_t* offsets
         self.check()
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
         offsets = <const int64_t*>PyByteArray_AS_STRING(self.set_offsets)
         return bytes(self.sets[offsets[index]:offsets[index + 1]])
 
@@ -350,10 +350,10 @@ cdef class Batch:
         cdef list found = []
         for i in range(self.count):
             if starts[i] < 0 or not 0 < lengths[i] <= data_length or starts[i] > data_length - lengths[i]:
-                raise ValueError("a name lies outside of data")
+                raise ValueError("record name is out of bounds of the batch's data")
             name = text + starts[i]
             if not is_address(name, lengths[i]):
-                raise ValueError("a record name is not a valid encoding of a bucket and key")
+                raise ValueError("invalid record name: cannot decode the bucket and key")
             if first_name != NULL and memcmp(first_name, name, 1 + first_name[0]) != 0:
                 found.append((PyBytes_FromStringAndSize(<const char*>first_name + 1, first_name[0]), first, i, writes))
                 first, writes, first_name = i, False, NULL
@@ -380,14 +380,14 @@ cdef class Batch:
         cdef const uint8_t* kinds
         self.check()
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
+            raise ValueError(f"invalid range {first} to {stop} for a batch of {self.count} operations")
         spaces = <uint32_t*>PyByteArray_AS_STRING(self.spaces)
         flushed_column = <uint64_t*>PyByteArray_AS_STRING(self.flushed_at)
         starts = <const int64_t*>PyByteArray_AS_STRING(self.name_starts)
         lengths = <const int64_t*>PyByteArray_AS_STRING(self.name_lengths)
         for i in range(first, stop):
             if starts[i] < 0 or not 0 < lengths[i] <= length or starts[i] > length - lengths[i]:
-                raise ValueError("a name lies outside of data")
+                raise ValueError("record name is out of bounds of the batch's data")
             spaces[i] = space | is_element(text + starts[i], lengths[i]) << 31
             flushed_column[i] = flushed_at
         memset(PyByteArray_AS_STRING(self.newest_only) + first, newest_only, stop - first)
@@ -437,7 +437,7 @@ cdef class Batch:
             for j in range(chosen):
                 i = indexes[j]
                 if not 0 <= i < self.count:
-                    raise IndexError(f"there is no operation {i}")
+                    raise IndexError(f"operation index {i} is out of range")
                 PyByteArray_AS_STRING(other.kinds)[j] = PyByteArray_AS_STRING(self.kinds)[i]
                 memcpy(PyByteArray_AS_STRING(other.digests) + 16 * j, PyByteArray_AS_STRING(self.digests) + 16 * i, 16)
                 copy_item(other.name_starts, j, self.name_starts, i)
@@ -462,9 +462,9 @@ cdef class Batch:
         cdef Py_buffer view
         self.check()
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
         if not 0 <= status <= FAILED_STATUS:
-            raise ValueError(f"there is no status {status}")
+            raise ValueError(f"unknown status {status}")
         acquire(payload, &view, 0, "payload")
         try:
             self.put_value(index, status, <const uint8_t*>view.buf, view.len)

@@ -68,9 +68,9 @@ cdef int check_offsets(const int64_t* offsets, Py_ssize_t count, Py_ssize_t leng
         raise ValueError("stored_offsets must not be negative")
     for i in range(count):
         if offsets[i + 1] < offsets[i]:
-            raise ValueError("stored_offsets must ascend")
+            raise ValueError("stored_offsets are not in ascending order")
     if offsets[count] > length:
-        raise ValueError("stored_offsets lie outside their buffer")
+        raise ValueError("stored_offsets are out of bounds")
     return 0
 
 

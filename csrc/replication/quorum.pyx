@@ -76,9 +76,9 @@ cdef class Table:
         local=None, next_local=None, read_local=None,
     ):
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
-            raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
+            raise ValueError("replica count or partition_bits is out of range (0 to 16)")
         if not -1 <= me < NODES_MAX or not 0 <= nodes <= NODES_MAX:
-            raise ValueError("me must be the local node's number, or -1")
+            raise ValueError("local node index or node count is out of range")
         self.n, self.next_n, self.me, self.nodes, self.shift = n, next_n, me, nodes, 16 - partition_bits
         self.partitions = <Py_ssize_t>1 << partition_bits
         self.primaries = self.take(primaries, n, "primaries")
@@ -124,7 +124,7 @@ cdef class Table:
         for i in range(self.partitions):
             if copied[i].needed > N_MAX:
                 PyMem_Free(copied)
-                raise ValueError("a local quorum must be 0 to 16")
+                raise ValueError("invalid local quorum: expected 0 to 16 for each partition")
         return copied
 
     cdef int take_sites(self, source) except -1:
@@ -141,7 +141,7 @@ cdef class Table:
         PyBuffer_Release(&view)
         for node in range(self.nodes):
             if self.sites.of[node] >= MOST_SITES:
-                raise ValueError(f"site numbers must be below {MOST_SITES}")
+                raise ValueError(f"invalid site list: expected {self.nodes} site numbers below {MOST_SITES}")
             self.sites.count = max(self.sites.count, self.sites.of[node] + 1)
         return 0
 
@@ -149,7 +149,7 @@ cdef class Table:
         cdef Py_ssize_t i
         for i in range(self.partitions * n):
             if owners[i] == NO_NODE and asked[i] != NO_NODE:
-                raise ValueError("reachable names a node in a slot that has no primary")
+                raise ValueError("invalid routing table: a fallback node has no primary")
         return 0
 
     cdef uint16_t* take(self, source, Py_ssize_t width, str name) except NULL:
@@ -193,14 +193,14 @@ cdef class Tally:
         for i in range(self.runs):
             stop = stops[i]
             if stop < before or stop > count:
-                raise ValueError("stops must ascend, up to the number of operations")
+                raise ValueError("invalid stops: expected ascending offsets ending at the batch size")
             self.stops[i] = <int32_t>stop
             self.left[i] = <int32_t>(stop - before)
             if stop == before:
                 self.ready.append(i)
             before = stop
         if before != count:
-            raise ValueError("stops must cover the batch")
+            raise ValueError("invalid stops: expected ascending offsets ending at the batch size")
 
     def __dealloc__(self):
         cdef Py_ssize_t i
@@ -268,9 +268,9 @@ cdef class Tally:
         cdef bint write, own, lacks_quorum, updates, is_strict
         self.batch.check()
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
+            raise ValueError(f"invalid range {first} to {stop} for a batch of {self.count} operations")
         if min(r, w, next_w) < OF_EACH_SITE or min(pr, pw, next_pw) < 0 or max(r, w, pr, pw, next_w, next_pw) > N_MAX:
-            raise ValueError("a quorum must be 0 to 16, or a per-site quorum")
+            raise ValueError("invalid quorum: expected 0 to 16, LOCAL or EACH")
         if (source == FROM_CLIENT or source == FROM_PEER) and not self.tables and self.batch.writes:
             mark_updates(&self.updated, &self.asking, self.batch)
             self.is_forwarded = source == FROM_PEER
@@ -373,7 +373,7 @@ cdef class Tally:
         cdef list requests
         self.batch.check()
         if self.asked:
-            raise ValueError("the batch has been sent already")
+            raise ValueError("the batch has already been sent")
         for _, _, table in self.tables:
             nodes = max(nodes, table.nodes)
         # For each kind of share and each node, the head of its linked list in `shares`.
@@ -577,7 +577,7 @@ cdef class Tally:
                 for j in range(count):
                     i = chosen[j]
                     if not 0 <= i < self.count:
-                        raise IndexError(f"there is no operation {i}")
+                        raise IndexError(f"operation index {i} is out of range")
                     self.count_reply(i, sets, good_ones == NULL or good_ones[j] != 0)
                     if self.state[i] != DECIDED:
                         run = self.run_of(i, run)
@@ -640,7 +640,7 @@ cdef class Tally:
             for j in range(view.len // 4):
                 i = (<const int32_t*>view.buf)[j]
                 if not 0 <= i < self.count:
-                    raise IndexError(f"there is no operation {i}")
+                    raise IndexError(f"operation index {i} is out of range")
                 run = self.run_of(i, run)
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.routing))[i] = AT_END
                 self.look(i, run)
@@ -652,7 +652,7 @@ cdef class Tally:
         cdef Py_ssize_t k
         cdef Replies* replies
         if not 0 <= i < self.count:
-            raise IndexError(f"there is no operation {i}")
+            raise IndexError(f"operation index {i} is out of range")
         replies = self.replies + i * self.sets
         for k in range(self.sets):
             if replies[k].received < replies[k].needed:
@@ -670,7 +670,7 @@ cdef class Tally:
             for j in range(count):
                 i = (<const int32_t*>view.buf)[j]
                 if not 0 <= i < self.count:
-                    raise IndexError(f"there is no operation {i}")
+                    raise IndexError(f"operation index {i} is out of range")
                 PyBytes_AS_STRING(marks)[j] = self.state[i] != DECIDED
             return marks
         finally:

@@ -69,9 +69,9 @@ cdef int check_offsets(const int64_t* offsets, Py_ssize_t count, Py_ssize_t leng
         raise ValueError(f"{name} must not be negative")
     for i in range(count):
         if offsets[i + 1] < offsets[i]:
-            raise ValueError(f"{name} must ascend")
+            raise ValueError(f"{name} are not in ascending order")
     if offsets[count] > length:
-        raise ValueError(f"{name} lie outside their buffer")
+        raise ValueError(f"{name} are out of bounds")
     return 0
 
 
@@ -79,7 +79,7 @@ cdef int check_status(const uint8_t* status, Py_ssize_t count) except -1:
     cdef Py_ssize_t i
     for i in range(count):
         if status[i] > IS_ERROR:
-            raise ValueError("stored_status must be STORED, ABSENT or ERROR")
+            raise ValueError("invalid read status: expected STORED, ABSENT or ERROR")
     return 0
 
 
@@ -174,7 +174,7 @@ cpdef apply(
     work.series_earliest = as_timestamp(series_earliest, "series_earliest")
     # This time and a time to live are both below 2**62, so their sum fits into an int64.
     if now_ms < 0 or now_ms >> 62:
-        raise ValueError("now_ms must be Unix milliseconds")
+        raise ValueError(f"now_ms is out of range: {now_ms}")
     work.now_ms = now_ms
     work.value_bytes_max = value_bytes_max
     work.asks = asks
@@ -401,9 +401,9 @@ cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
                 or length > data_length
                 or work.payload_starts[i] > data_length - length
             ):
-                raise ValueError("a version set lies outside the data buffer")
+                raise ValueError("version set is out of bounds of the batch's data")
             if not -1 <= work.previous[i] < i:
-                raise ValueError("previous must be -1 or the index of an earlier write")
+                raise ValueError("invalid 'previous' link: expected -1 or the index of an earlier write")
             arena.capacity += length
         arena.data = <uint8_t*>PyMem_Malloc(arena.capacity)
         origins = <int32_t*>PyMem_Malloc((work.count + 1) * sizeof(int32_t))
@@ -492,12 +492,12 @@ cpdef describe(Batch batch, list met, int64_t now_ms):
     for i in range(batch.count):
         previous = met[i]
         if not 0 <= at[i] <= at[i + 1] <= len(batch.sets):
-            raise ValueError("a version set lies outside the sets buffer")
+            raise ValueError("version set is out of bounds of its buffer")
         if (
             open_checked(sets + at[i], at[i + 1] - at[i], &made) != FAULT_NONE
             or open_checked(<const uint8_t*><const char*>previous, len(previous), &base) != FAULT_NONE
         ):
-            raise CorruptRecord("not a version set")
+            raise CorruptRecord("invalid version set")
         (<uint64_t*>PyByteArray_AS_STRING(batch.before))[i] = fingerprint_of(digests + 16 * i, &base)
         (<uint64_t*>PyByteArray_AS_STRING(batch.after))[i] = fingerprint_of(digests + 16 * i, &made)
         (<int64_t*>PyByteArray_AS_STRING(batch.due))[i] = due_of(&made, &base, spaces[i], now_ms)

@@ -161,9 +161,9 @@ cdef inline const char* check_work(
         if work.stored_offsets[i + 1] > stored_length or length < 0:
             return "stored_offsets must ascend within stored"
         if work.stored_status[i] > IS_ERROR:
-            return "stored_status must be STORED, ABSENT or ERROR"
+            return "invalid read status: expected STORED, ABSENT or ERROR"
         if before < -1 or before >= i or (before >= 0 and not work.kinds[before] & WRITE_BITS):
-            return "previous must be -1 or the index of an earlier write"
+            return "invalid 'previous' link: expected -1 or the index of an earlier write"
         entries = length // ENTRY_BYTES
         if entries and work.stored_status[i] == IS_STORED:
             # Use the declared entry count, bounded by the set's length. The set is validated when used.
@@ -189,7 +189,7 @@ cdef inline const char* check_work(
                 length < 0 or length > data_length or work.payload_starts[i] < 0
                 or work.payload_starts[i] > data_length - length
             ):
-                return "a payload lies outside data"
+                return "payload is out of bounds of the batch's data"
             if length >> 32:
                 return "a payload is longer than 2**32 - 1 bytes"
             if work.ttl_ms[i] < -1 or work.ttl_ms[i] >> 62 == 1:

@@ -71,7 +71,7 @@ PATHS = tuple(name for number, name in path_names.items() if number <= b3_path)
 def use_path(str name not None):
     global b3_path
     if name not in PATHS:
-        raise ValueError(f"this CPU cannot run the BLAKE3 implementation {name!r}, only {', '.join(PATHS)}")
+        raise ValueError(f"unsupported BLAKE3 implementation {name!r}; available: {', '.join(PATHS)}")
     for number, known in path_names.items():
         if known == name:
             b3_path = number
@@ -203,7 +203,8 @@ def digest_many(Py_ssize_t count, data, starts, lengths, out, hasher=None):
                     if bad != NONE_BAD:
                         raise ValueError(
                             f"slice {bad} ({item(<const char*>starts_view.buf, bad)}, "
-                            f"{item(<const char*>lengths_view.buf, bad)}) is outside data of {data_view.len} bytes"
+                            f"{item(<const char*>lengths_view.buf, bad)}) is out of bounds for "
+                            f"{data_view.len} bytes"
                         )
                 finally:
                     PyBuffer_Release(&out_view)
@@ -257,7 +258,7 @@ cpdef bytes name_digest(name, bytes buckets=b"", hasher=None):
     try:
         own = key_bytes(<const uint8_t*>view.buf, view.len)
         if own < 0:
-            raise InvalidRequest("the record name is not a valid encoding of a bucket and key")
+            raise InvalidRequest("invalid record name: cannot decode the bucket and key")
         out = digest_by(hasher, <const uint8_t*>view.buf, view.len)
         if own < view.len:
             move_to_key(hasher, <const uint8_t*>view.buf, own, <uint8_t*>PyBytes_AS_STRING(out), key)
@@ -285,7 +286,7 @@ cpdef bytes key_digests(list names, bytes buckets=b"", hasher=None):
         starts[i], lengths[i] = at, len(<bytes>names[i])
         memcpy(<uint8_t*>text + at, PyBytes_AS_STRING(names[i]), lengths[i])
         if key_bytes(text + at, lengths[i]) != lengths[i]:
-            raise InvalidRequest("the record name is not that of a top-level key")
+            raise InvalidRequest("invalid record name: expected a top-level key")
         at += lengths[i]
     if hasher is None:
         digest_slices(count, text, at, <const char*>starts, <const char*>lengths, digests)
@@ -449,7 +450,7 @@ cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element):
 
 cpdef bytes element_digest(bytes name, bytes key_digest, hasher=None):
     if name is None or len(key_digest) != B3_DIGEST:
-        raise ValueError("a record name and a 16-byte digest are required")
+        raise ValueError("invalid arguments: expected a record name and a 16-byte digest")
     cdef bytes out = digest_by(hasher, <const uint8_t*>PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
     memcpy(PyBytes_AS_STRING(out) + 8, PyBytes_AS_STRING(out), 8)
     memcpy(PyBytes_AS_STRING(out), PyBytes_AS_STRING(key_digest), 8)

@@ -12,7 +12,7 @@ cdef extern from "blake3.h" nogil:
 cdef inline int call_hasher(object hasher, const uint8_t* data, Py_ssize_t length, uint8_t* out) except -1:
     result = hasher(PyBytes_FromStringAndSize(<const char*>data, length))
     if not PyBytes_Check(result) or PyBytes_GET_SIZE(result) < 16:
-        raise ValueError("a hash must return 16 bytes or more")
+        raise ValueError("invalid hash function result: expected at least 16 bytes")
     memcpy(out, PyBytes_AS_STRING(result), 16)
     return 0
 

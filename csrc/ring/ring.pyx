@@ -113,7 +113,7 @@ cdef class Ring:
         if hosts.len != 4 * nodes or zones.len != 4 * nodes:
             raise ValueError(f"{hosts.len} bytes of hosts (4 each) do not match {zones.len} bytes of zones (4 each)")
         if count >= <Py_ssize_t>NO_ENTRY or nodes >= <Py_ssize_t>NO_ENTRY:
-            raise ValueError(f"{count} tokens of {nodes} nodes are too many")
+            raise ValueError(f"ring too large: {count} tokens, {nodes} nodes")
         self.token_count = count
         self.node_count = nodes
         self.tokens = <uint64_t*>allocate(count, 8)

@@ -33,7 +33,7 @@ from sadik.settings import Address
 log = logging.getLogger("sadik.comms")
 
 _PLAIN_REFUSED: Final = refuse(
-    Refuse(NOT_ADMITTED, "it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
+    Refuse(NOT_ADMITTED, "the peer speaks TLS, and this node does not: set --tls-cert on all nodes or none")
 )
 
 

@@ -145,7 +145,7 @@ def test_nodes_on_different_transports_reach_each_other(sockets, has_tls):
     tell(scenario, certificates_of_this_machine() if has_tls else None)
 
 
-@pytest.mark.parametrize(("lacks", "reason"), [("tls", "it speaks TLS"), ("secret", "has a secret")])
+@pytest.mark.parametrize(("lacks", "reason"), [("tls", "peer speaks TLS"), ("secret", "has a secret")])
 def test_node_without_tls_or_the_secret_stays_out_on_another_transport(sockets, caplog, lacks, reason):
     async def scenario(world):
         guarded = await world.node("b", listen=peer(f"unix://{sockets}/b"))

@@ -233,7 +233,7 @@ def test_a_bucket_tells_its_operations_what_holds_there(twin: Any) -> None:
     batch.set_bucket(0, 3, 7, 0)
     assert shown(batch)["newest_only"] == [0] * 4
     for stretch in ((-1, 1), (2, 1), (0, 5)):
-        with pytest.raises(ValueError, match="valid range"):
+        with pytest.raises(ValueError, match="invalid range"):
             batch.set_bucket(*stretch, 1, 1)
     for numbers in ((-1, 0), (2**32, 0), (0, -1), (0, 2**64)):
         with pytest.raises(OverflowError):

@@ -214,9 +214,9 @@ def test_many_elements_come_in_columns(twin):
     lengths = [struct.pack(f"={len(rows)}I", *(len(row[at]) for row in rows)) for at in (1, 2)]
     made.load(len(rows), digests, names, lengths[0], values, lengths[1])
     assert made.items() == sorted((b"%d" % i, b"v" * i) for i in range(100))
-    with pytest.raises(ValueError, match="than"):
+    with pytest.raises(ValueError, match="lengths exceed"):
         made.load(len(rows), digests, names, lengths[0], values[:-1], lengths[1])
-    with pytest.raises(ValueError, match="needed"):
+    with pytest.raises(ValueError, match="too short: expected"):
         made.load(len(rows) + 1, digests, names, lengths[0], values, lengths[1])
     with pytest.raises(CorruptRecord):
         made.load(

@@ -62,5 +62,5 @@ def test_replies_and_truncated_answers(form):
     assert resp.encode_run(batch, 0, 3, False) == siblings + b"$3\r\nnew\r\n$-1\r\n"
     for length in range(len(answer)):
         batch.answer(0, 0, answer[:length])
-        with pytest.raises(ValueError, match="outside"):
+        with pytest.raises(ValueError, match="out of bounds"):
             resp.encode_run(batch, 0, 1, False)

@@ -219,7 +219,7 @@ def test_malformed_batch_is_refused(twin: ModuleType, case: str) -> None:
 def test_output_over_its_own_offsets_stays_within_bounds(twin: ModuleType) -> None:
     """A digest written over later offsets makes them wild: they are checked when used, not before."""
     shared = bytearray(integers(*[0] * 64))
-    with pytest.raises(ValueError, match="outside data"):
+    with pytest.raises(ValueError, match="out of bounds for"):
         twin.digest_many(32, b"abc", shared, bytes(512), shared)
 
 

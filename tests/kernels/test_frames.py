@@ -170,9 +170,9 @@ HEAD = b"\x10" + bytes(8)
 @pytest.mark.parametrize(
     ("messages", "text"),
     [
-        (HEAD + b"\x04\0\0\0abc", "middle of a message"),
-        (HEAD + b"\x03\0\0\0abc" + HEAD, "middle of a message"),
-        (HEAD + b"\x03\0\0\0abc" + HEAD + b"\x01\0\0\0", "middle of a message"),
+        (HEAD + b"\x04\0\0\0abc", "truncated message"),
+        (HEAD + b"\x03\0\0\0abc" + HEAD, "truncated message"),
+        (HEAD + b"\x03\0\0\0abc" + HEAD + b"\x01\0\0\0", "truncated message"),
         (bytes(13) + b"", "kind 0"),
         (HEAD + b"\x03\0\0\0abc" + bytes(13), "kind 0"),
     ],

@@ -67,13 +67,13 @@ def test_wrong_result_is_an_error_and_leaves_no_buffer_locked(digest, result):
             *columns([key + b"\x01"]), out, lambda data: result if data == key else bytes(16)
         ),
     ):
-        with pytest.raises(ValueError, match="16 bytes or more"):
+        with pytest.raises(ValueError, match="at least 16 bytes"):
             call()
     out.clear()
 
 
 def test_slice_outside_the_data_never_reaches_the_hasher(digest):
-    with pytest.raises(ValueError, match="outside data"):
+    with pytest.raises(ValueError, match="out of bounds for"):
         digest.digest_many(1, b"abc", array("q", [2]), array("q", [2]), bytearray(16), pytest.fail)
 
 

@@ -366,7 +366,7 @@ def test_segment_with_keys_cannot_be_detached(twin: ModuleType) -> None:
     bench = Bench(twin)
     handle = bench.segment()
     bench.put(handle, digest(1), b"v")
-    with pytest.raises(ValueError, match="point"):
+    with pytest.raises(ValueError, match="keys still refer"):
         bench.keydir.detach(handle)
     bench.put(handle, digest(1), b"", 0, records.FLAG_REMOVED)
     bench.keydir.detach(handle)
@@ -409,7 +409,7 @@ def test_records_that_are_cut_are_refused(twin: ModuleType) -> None:
     for data in (record[:47], record[:-1], record + b"x", bytes(48)):
         with pytest.raises(ValueError, match=r"."):
             bench.keydir.put(handle, 0, data)
-    with pytest.raises(ValueError, match="beyond"):
+    with pytest.raises(ValueError, match="past the end"):
         bench.keydir.put(handle, ROOM - 10, record)
 
 

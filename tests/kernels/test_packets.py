@@ -235,7 +235,7 @@ def test_differences_are_nothing_where_all_is_the_same(twin):
         with pytest.raises(ProtocolError):
             twin.decode_differences(packet, count)
     for stretch in ((0, 5), (2, 1), (-1, 1)):
-        with pytest.raises(ValueError, match="valid range"):
+        with pytest.raises(ValueError, match="invalid record range"):
             twin.encode_differences(compared, *stretch)
     for offsets in ([0, 0, 4, 4, 4], [0, 2, 1, 3, 3], [-1, 0, 0, 0, 0]):
         with pytest.raises(ValueError, match="set"):
@@ -272,7 +272,7 @@ def test_announced_counts_take_no_memory(twin, kind):
     for packet in (huge + bytes(100), bytes(100)):
         with pytest.raises(ProtocolError, match="count does not match"):
             decode([packet])
-    with pytest.raises(ProtocolError, match="shorter than its header"):
+    with pytest.raises(ProtocolError, match="truncated packet header"):
         decode([b"abc"])
     with pytest.raises(ValueError, match="no packets"):
         decode([])
@@ -327,7 +327,7 @@ def test_slices_outside_the_batch_are_refused_before_anything_is_read(twin, colu
         (sets_batch(twin, items), lambda one: twin.encode_sets(one, int32([0]), 1)),
     ):
         set_numbers(getattr(batch, column), "q", [number])
-        with pytest.raises(ValueError, match="outside"):
+        with pytest.raises(ValueError, match="out of bounds"):
             encode(batch)
 
 
@@ -351,7 +351,7 @@ def test_bad_arguments_are_refused(twin):
         with pytest.raises(OverflowError):
             twin.encode_operations(batch, int32([0]), timeout_ms, layout)
     for stretch in ((-1, 1), (1, 0), (0, 2)):
-        with pytest.raises(ValueError, match="valid range"):
+        with pytest.raises(ValueError, match="invalid range"):
             twin.encode_answers(batch, *stretch)
     batch.drop_sets()
     with pytest.raises(ValueError, match="no version set"):

@@ -314,7 +314,7 @@ def test_a_batch_is_sent_once(twin):
     case = Case([0], [0], [1], (1, 1, 0, 0), set())
     _, tally, _ = started(twin, view, case, 0, twin.CLIENT)
     assert (tally.ask(), tally.take(), tally.waiting) == ([], [0], 0)
-    with pytest.raises(ValueError, match="sent already"):
+    with pytest.raises(ValueError, match="already been sent"):
         tally.ask()
     assert (tally.reads, tally.waiting) == (1, 0)
 
@@ -369,7 +369,7 @@ def test_numbers_out_of_range_are_refused(twin):
             twin.Tally(batch, stops)
     tally = twin.Tally(batch, [2])
     for stretch in ((-1, 1), (2, 1), (0, 3)):
-        with pytest.raises(ValueError, match="valid range"):
+        with pytest.raises(ValueError, match="invalid range"):
             tally.route(*stretch, table, 1, 1, 0, 0, twin.CLIENT, False)
     for quorums in ((17, 1, 0, 0), (1, 1, 0, -1)):
         with pytest.raises(ValueError, match="quorum"):

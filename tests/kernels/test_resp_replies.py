@@ -53,7 +53,7 @@ def test_a_run_lies_within_a_linked_batch(twin: Any) -> None:
     batch = answered(twin, [(0, 0, 0, 0)] * 2, b"")
     assert twin.encode_run(batch, 0, 2, False) == b"$0\r\n\r\n$0\r\n\r\n"
     for first, stop in ((-1, 1), (2, 1), (0, 3), (0, 2**31)):
-        with pytest.raises(ValueError, match="valid range"):
+        with pytest.raises(ValueError, match=r"invalid (operation )?range"):
             twin.encode_run(batch, first, stop, False)
     with pytest.raises(ValueError, match=r"link\(\)"):
         twin.encode_run(batch_class(twin)(), 0, 0, False)

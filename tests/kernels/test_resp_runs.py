@@ -230,7 +230,7 @@ def test_bad_answers_are_refused_before_anything_is_sent(twin: Any, pairs: Pairs
             runs.answer(numbers, good)
     with pytest.raises((TypeError, AttributeError)):
         runs.answer(range(3), None)
-    with pytest.raises(ValueError, match="valid range"):
+    with pytest.raises(ValueError, match=r"invalid (operation )?range"):
         runs_of(twin, lanes, [2, 1, 3]).answer(range(3), good)
     assert all(lane.waiting for lane in lanes)
     for _, end in pairs:

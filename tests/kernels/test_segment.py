@@ -336,5 +336,5 @@ def test_recode_refuses_what_is_not_there(twin: ModuleType) -> None:
     with pytest.raises(CorruptRecord):
         codec.recode(twin.Codec(bytes(16)), data, 0, entries, b"\1", 0)
     entries[24] = 9
-    with pytest.raises(ValueError, match="outside"):
+    with pytest.raises(ValueError, match="out of bounds"):
         codec.recode(codec, data, 0, entries, b"\1", 0)

@@ -117,7 +117,7 @@ def test_bad_input_is_refused(twin: Any) -> None:
         twin.look(b"garbage", 0, NOW)
     counted = twin.increment(b"", 0, 1, timestamp(1), 7)
     for cleared_at, at in ((0, timestamp(1)), (timestamp(2), timestamp(2))):
-        with pytest.raises(InvalidRequest, match="greater than every timestamp"):
+        with pytest.raises(InvalidRequest, match="stale increment timestamp"):
             twin.increment(counted, cleared_at, 1, at, 1)
     with pytest.raises(OverflowError):
         twin.increment(counted, 0, 1, timestamp(2), 2**127)

@@ -256,7 +256,7 @@ def test_hidden_elements_of_columns_that_do_not_fit(twin):
     with pytest.raises(CorruptRecord):
         twin.hidden_elements(bytes(16), two, two, b"k1", b"xx", b"k", 1)
     for wrong in ((b"", two, b"k1", b"xx"), (two, two, b"k", b"xx"), (two, two, b"k1", b"x")):
-        with pytest.raises(ValueError, match="lengths"):
+        with pytest.raises(ValueError, match=r"length arrays|record lengths"):
             twin.hidden_elements(bytes(16), *wrong, b"k", 1)
 
 

@@ -391,7 +391,9 @@ class Administration:
         """Raise ``InvalidRequest`` if this process may not leave the cluster yet."""
         layout, node = self._members.state.layout, node_of(self._members.me)
         if node in layout.names:
-            raise InvalidRequest(f"node {node} is still in the layout: plan and commit its leave first")
+            raise InvalidRequest(
+                f"node {node} is still in the layout: run `sadik leave` and commit the plan first"
+            )
         if node in layout.all_nodes:
             raise InvalidRequest(f"the data of node {node} is still being copied to other nodes")
         if hint_count := self._hints.statistics().present:

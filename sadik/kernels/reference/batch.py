@@ -175,7 +175,7 @@ def bucket_length(name: bytes) -> int:
     """The length of the bucket in a name, which begins ``length | bucket | key length, 2 bytes | key``."""
     length = name[0] if name else 0
     if len(name) < length + 3 or _key_bytes(name) > len(name) - length - 3:
-        raise ValueError("a record name is not a valid encoding of a bucket and key")
+        raise ValueError("invalid record name: cannot decode the bucket and key")
     return length
 
 
@@ -263,14 +263,14 @@ class Batch:
         if kind not in OF_CLIENTS:
             raise ValueError(f"operation kind {kind} is not valid for client requests")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET, CLAIM, CONTEXT_PUT)):
-            raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
+            raise ValueError(
+                f"invalid ttl_ms {ttl_ms}: expected -1, or a positive TTL for SET, CLAIM or CONTEXT_PUT"
+            )
         if self._linked:
             raise ValueError("cannot add operations to a batch after link()")
         name, payload = bytes(memoryview(name)), bytes(memoryview(payload))
         if kind not in WITH_TEXT and len(payload) != PAYLOADS.get(kind, 0):
-            raise ValueError(
-                "invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte"
-            )
+            raise ValueError(f"invalid payload length for operation kind {kind}")
         if self.count == self.operations_max or self.used + len(name) + len(payload) > self.bytes_max:
             return False
         assert isinstance(self.data, bytearray), (
@@ -316,7 +316,7 @@ class Batch:
         for digest, name, version_set in items:
             sets.append(version_set)
             if len(digest) != 16:
-                raise ValueError("a digest must be 16 bytes")
+                raise ValueError("invalid digest: expected 16 bytes")
             payload = version_set if merging else b""
             name_slice = len(data), len(name)
             batch._record(MERGE if merging else SET, digest, name_slice, (sum(name_slice), len(payload)), -1)
@@ -346,7 +346,7 @@ class Batch:
         self._check_index(index)
         start, length = item(starts, "q", index), item(lengths, "q", index)
         if start < 0 or length < 0 or start + length > len(data):
-            raise ValueError("a slice lies outside of data")
+            raise ValueError("slice is out of bounds of the batch's data")
         return bytes(data[start : start + length])
 
     def set(self, index: int) -> bytes:
@@ -390,11 +390,11 @@ class Batch:
 
     def _check_index(self, index: int) -> None:
         if not 0 <= index < self.count:
-            raise IndexError(f"there is no operation {index}")
+            raise IndexError(f"operation index {index} is out of range")
 
     def _check_stretch(self, first: int, stop: int) -> None:
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
+            raise ValueError(f"invalid range {first} to {stop} for a batch of {self.count} operations")
 
     def buckets(self) -> list[tuple[bytes, int, int, bool]]:
         """Return (bucket, first, stop, has writes) for each run of consecutive operations in one bucket.
@@ -424,7 +424,7 @@ class Batch:
         self._check()
         self._check_stretch(first, stop)
         if not 0 <= space < 2**32 or not 0 <= flushed_at < 2**64:
-            raise OverflowError("space must be a uint32 and flushed_at a uint64")
+            raise OverflowError("space (uint32) or flushed_at (uint64) is out of range")
         times = numbers(self.ttl_ms, "q")
         for i in range(first, stop):
             element = is_element(self.name(i))
@@ -480,7 +480,7 @@ class Batch:
         self._check()
         self._check_index(index)
         if not OK <= status <= FAILED:
-            raise ValueError(f"there is no status {status}")
+            raise ValueError(f"unknown status {status}")
         value = bytes(memoryview(payload))
         put(self.value_starts, "q", index, len(self.values) if value else 0)
         put(self.value_lengths, "q", index, len(value))

@@ -345,10 +345,10 @@ class CollectionIndex:
         packed_digests, name, value = bytes(digests), bytes(names), bytes(values)
         sizes, lengths = numbers(name_lengths, "I"), numbers(value_lengths, "I")
         if len(packed_digests) < 16 * count or min(len(sizes), len(lengths)) < count:
-            raise ValueError(f"a column is too short: {count} items are needed")
+            raise ValueError(f"input array is too short: expected {count} items")
         for i in range(count):
             if sizes[i] > len(name) or lengths[i] > len(value):
-                raise ValueError("names or values are shorter than their lengths say")
+                raise ValueError("declared lengths exceed the names or values buffer")
             self.put(packed_digests[16 * i : 16 * i + 16], name[: sizes[i]], value[: lengths[i]])
             name, value = name[sizes[i] :], value[lengths[i] :]
 
@@ -452,7 +452,7 @@ class CollectionIndex:
     def prints(self, bits: int, part: int) -> list[tuple[bytes, int]]:
         """Return (``low``, fingerprint) for each element in one of the parts of ``fingerprints``."""
         if not 0 <= bits <= _PARTS_MAX or not 0 <= part < 1 << bits:
-            raise ValueError(f"there is no part {part} of 2**{bits}")
+            raise ValueError(f"part {part} is out of range for 2**{bits} parts")
         found = sorted(
             (element.low, element.print) for element in self._all if element.low >> (64 - bits) == part
         )
@@ -582,7 +582,7 @@ class CollectionIndex:
         """The range of ranks (first, stop) with scores from ``low`` to ``high``. An open end is excluded."""
         self._check_sorted()
         if math.isnan(low) or math.isnan(high):
-            raise ValueError("a bound must be a number")
+            raise ValueError("score bound is not a number (NaN)")
         scores = [score for score, _ in self._order]
         first = sum(score < low or (low_open and score == low) for score in scores)
         stop = sum(score < high or (not high_open and score == high) for score in scores)
@@ -640,7 +640,7 @@ class CollectionIndex:
         """The name of the element with a rank. Raises ``IndexError`` if there is none."""
         ranked = self.entries(rank, rank + 1)
         if not ranked:
-            raise IndexError(f"there is no rank {rank}")
+            raise IndexError(f"rank {rank} is out of range")
         return ranked[0][0]
 
     def ranks_of(self, value: bytes, most: int, looked_max: int, reverse: bool = False) -> list[int]:
@@ -649,7 +649,7 @@ class CollectionIndex:
         The search looks at ``looked_max`` elements at most, from the last one on with ``reverse``.
         """
         if self.kind < LIST:
-            raise ValueError("this collection type has no ordered values")
+            raise ValueError("operation requires a list or stream")
         ranked = list(enumerate(self.entries(0, len(self))))[:: -1 if reverse else 1][: max(0, looked_max)]
         return [rank for rank, (_, stored) in ranked if stored == value][: max(0, most)]
 
@@ -718,7 +718,7 @@ class Index:
 def _checked(digest: Buffer) -> bytes:
     raw = bytes(memoryview(digest))
     if len(raw) < 16:
-        raise ValueError(f"digest has {len(raw)} bytes, but 16 are needed")
+        raise ValueError(f"digest is too short: expected 16 bytes, got {len(raw)}")
     return raw
 
 

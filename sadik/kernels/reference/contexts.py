@@ -24,7 +24,7 @@ def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, cleare
     ``key`` is the MAC key, and ``cleared_at`` the bucket's flush timestamp, which is omitted if it is 0.
     """
     if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
-        raise ValueError("a context needs at most 64 entries, a 16-byte digest and a 32-byte key")
+        raise ValueError("cannot encode context: too many entries, or invalid digest or key length")
     numbers = (
         [hint] * (hint is not None)
         + [cleared_at] * bool(cleared_at)
@@ -61,7 +61,7 @@ def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
     context_bytes, metadata_bytes, deletes = _PUT.unpack_from(payload.ljust(_PUT.size))
     start = _PUT.size + context_bytes
     if (end := start + metadata_bytes) > len(payload):
-        raise InvalidRequest("the payload of a put is truncated")
+        raise InvalidRequest("truncated put payload")
     return payload[_PUT.size : start], None if deletes else payload[end:], payload[start:end]
 
 

@@ -37,7 +37,7 @@ class Deadlines:
         """
         keys, times = bytes(digests), numbers(due, "q")
         if len(keys) < 16 * count or len(times) < count:
-            raise ValueError(f"digests or due are too short for {count} keys")
+            raise ValueError(f"digest or deadline buffer is too short for {count} keys")
         for i in range(count):
             if times[i] >= 0:
                 heappush(self._heap, (times[i], keys[16 * i : 16 * i + 16]))

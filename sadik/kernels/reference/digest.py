@@ -52,7 +52,7 @@ def use_path(name: str) -> None:
         ValueError: Not one of ``PATHS``.
     """
     if name not in PATHS:
-        raise ValueError(f"this CPU cannot run the BLAKE3 implementation {name!r}, only {', '.join(PATHS)}")
+        raise ValueError(f"unsupported BLAKE3 implementation {name!r}; available: {', '.join(PATHS)}")
 
 
 def digest(data: Buffer, /) -> bytes:
@@ -66,7 +66,7 @@ def digest_by(hasher: Hasher | None, data: Buffer) -> bytes:
         return digest(data)
     hashed: object = hasher(bytes(memoryview(data)))
     if not isinstance(hashed, bytes) or len(hashed) < DIGEST_BYTES:
-        raise ValueError("a hash must return 16 bytes or more")
+        raise ValueError("invalid hash function result: expected at least 16 bytes")
     return hashed[:DIGEST_BYTES]
 
 
@@ -77,7 +77,7 @@ def _view(source: Buffer, need: int, name: str, *, writable: bool = False) -> me
     # An empty array cannot be cast.
     view = view.cast("B") if view.nbytes else memoryview(b"")
     if len(view) < need:
-        raise ValueError(f"{name} has {len(view)} bytes, but {need} are needed")
+        raise ValueError(f"{name} is too short: expected {need} bytes, got {len(view)}")
     return view
 
 
@@ -119,7 +119,7 @@ def digest_many(
         start = _integer(start_items, i)
         length = _integer(length_items, i)
         if start < 0 or length < 0 or start + length > len(source):
-            raise ValueError(f"slice {i} ({start}, {length}) is outside data of {len(source)} bytes")
+            raise ValueError(f"slice {i} ({start}, {length}) is out of bounds for {len(source)} bytes")
         target[16 * i : 16 * i + 16] = digest_by(hasher, source[start : start + length])
 
 
@@ -186,7 +186,7 @@ def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
 def element_digest(name: bytes, key_digest: bytes, hasher: Hasher | None = None) -> bytes:
     """``name_digest`` of an element whose key has a known digest."""
     if len(key_digest) != DIGEST_BYTES:
-        raise ValueError("a record name and a 16-byte digest are required")
+        raise ValueError("invalid arguments: expected a record name and a 16-byte digest")
     return key_digest[:8] + digest_by(hasher, name)[:8]
 
 
@@ -205,7 +205,7 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
     name = bytes(memoryview(name))
     key_bytes = _key_bytes(name)
     if key_bytes < 0:
-        raise InvalidRequest("the record name is not a valid encoding of a bucket and key")
+        raise InvalidRequest("invalid record name: cannot decode the bucket and key")
     whole = digest_by(hasher, name)
     result = bytearray(
         whole if key_bytes == len(name) else digest_by(hasher, name[:key_bytes])[:8] + whole[:8]
@@ -220,7 +220,7 @@ def key_digests(names: list[bytes], buckets: bytes = b"", hasher: Hasher | None 
     if any(
         len(name) < 3 or len(name) != 3 + name[0] + int.from_bytes(name[1 + name[0] :][:2]) for name in names
     ):
-        raise InvalidRequest("the record name is not that of a top-level key")
+        raise InvalidRequest("invalid record name: expected a top-level key")
     return b"".join([name_digest(name, buckets, hasher) for name in names])
 
 

@@ -95,7 +95,7 @@ def encode(kind: int, request: int, parts: Sequence[Buffer]) -> bytes:
     """Encode a frame with one message. The arguments and errors are those of ``Writer.add``."""
     writer = Writer(PAYLOAD_BYTES_LIMIT)
     if not writer.add(kind, request, parts, PAYLOAD_BYTES_LIMIT):
-        raise ValueError(f"a payload must be at most {PAYLOAD_BYTES_LIMIT} bytes")
+        raise ValueError(f"payload too large: the limit is {PAYLOAD_BYTES_LIMIT} bytes")
     return writer.take()
 
 
@@ -143,7 +143,7 @@ class Writer:
             OverflowError: ``request`` out of range.
         """
         if not 0 <= request < 2**64:
-            raise OverflowError(f"request must be a uint64, not {request}")
+            raise OverflowError(f"invalid request id: expected a uint64, got {request}")
         if not 1 <= kind <= 255:
             raise ValueError(f"kind must be 1 to 255, not {kind}")
         views = [memoryview(part) for part in parts]
@@ -177,9 +177,9 @@ def _frame(messages: bytes) -> bytes:
 def _check_limits(*limits: int) -> None:
     for number in limits:
         if not 0 <= number < 2**64:
-            raise OverflowError(f"a number of bytes must be a uint64, not {number}")
+            raise OverflowError(f"invalid payload size limit: expected a uint64, got {number}")
     if max(limits) > PAYLOAD_BYTES_LIMIT:
-        raise ValueError(f"a payload must be 0 to {PAYLOAD_BYTES_LIMIT} bytes")
+        raise ValueError(f"frame limit out of range: expected 0 to {PAYLOAD_BYTES_LIMIT}")
 
 
 class Reader:
@@ -200,7 +200,7 @@ class Reader:
     def __init__(self, payload_bytes_max: int, greetings: int = 0, greeting_bytes_max: int = 0) -> None:
         _check_limits(payload_bytes_max, greeting_bytes_max)
         if greetings < 0:
-            raise ValueError(f"a payload must be 0 to {PAYLOAD_BYTES_LIMIT} bytes")
+            raise ValueError(f"frame limit out of range: expected 0 to {PAYLOAD_BYTES_LIMIT}")
         self.payload_bytes_max = payload_bytes_max
         self.traffic = Traffic()
         self._greetings = greetings
@@ -243,14 +243,16 @@ class Reader:
         length = int.from_bytes(header[:4], "little")
         limit = MESSAGE_HEAD_BYTES + (self._greeting_bytes_max if self._greetings else self.payload_bytes_max)
         if header[:2] == b"\x16\x03" and header[5] == 1:
-            raise ProtocolError("it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
+            raise ProtocolError(
+                "the peer speaks TLS, and this node does not: set --tls-cert on all nodes or none"
+            )
         if header[4] == 0 or header[6:8] != b"\0\0":
             raise ProtocolError("received data that is not a frame of the internode protocol")
         if header[4] != VERSION:
             raise ProtocolError(
-                f"it speaks version {header[4]} of the internode protocol, but this node speaks version "
-                f"{VERSION}: stop all nodes, then start all of them with the same version of Sadik; no data "
-                "is lost"
+                f"the peer speaks version {header[4]} of the internode protocol, but this node speaks "
+                f"version {VERSION}: stop all nodes, then start all of them with the same version of "
+                "Sadik; no data is lost"
             )
         if header[5] != 0 or length < MESSAGE_HEAD_BYTES:
             raise ProtocolError("received data that is not a frame of the internode protocol")
@@ -261,7 +263,7 @@ class Reader:
     def _open(self, frame: bytes) -> list[Frame]:
         messages = frame[HEADER_BYTES:]
         if int.from_bytes(frame[8:12], "little") != _crc32c(frame[:8] + messages):
-            raise ProtocolError(f"a frame of {len(messages)} bytes fails its checksum")
+            raise ProtocolError(f"checksum mismatch in a frame of {len(messages)} bytes")
         self.traffic.frames_in += 1
         self._greetings = max(0, self._greetings - 1)
         opened = []
@@ -269,9 +271,9 @@ class Reader:
             head, messages = messages[:MESSAGE_HEAD_BYTES], messages[MESSAGE_HEAD_BYTES:]
             length = int.from_bytes(head[9:], "little")
             if len(head) < MESSAGE_HEAD_BYTES or length > len(messages):
-                raise ProtocolError("a frame ends in the middle of a message")
+                raise ProtocolError("truncated message in frame")
             if not head[0]:
-                raise ProtocolError("a message has the invalid kind 0")
+                raise ProtocolError("invalid message kind 0")
             opened.append(Frame(head[0], int.from_bytes(head[1:9], "little"), messages[:length]))
             messages = messages[length:]
         return opened

@@ -125,7 +125,7 @@ def sift(
     starts = struct.unpack_from(f"{count}q", _bytes(name_starts, 8 * count, "name_starts"))
     lengths = struct.unpack_from(f"{count}q", _bytes(name_lengths, 8 * count, "name_lengths"))
     if offsets[0] < 0 or list(offsets) != sorted(offsets) or offsets[-1] > len(data):
-        raise ValueError("stored_offsets must ascend inside their buffer")
+        raise ValueError("stored_offsets are unsorted or out of bounds")
     new: dict[bytes, int] = {}
     others = []
     for i in range(count):
@@ -153,5 +153,5 @@ def sift(
 def _bytes(source: Buffer, need: int, name: str) -> bytes:
     data = bytes(memoryview(source).cast("B"))
     if len(data) < need:
-        raise ValueError(f"{name} has {len(data)} bytes, but {need} are needed")
+        raise ValueError(f"{name} is too short: expected {need} bytes, got {len(data)}")
     return data

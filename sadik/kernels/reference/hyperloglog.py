@@ -53,7 +53,7 @@ def is_hyperloglog(payload: Buffer) -> bool:
 def _registers(payload: Buffer) -> list[int]:
     data = bytes(payload)
     if not is_hyperloglog(data):
-        raise CorruptRecord("not a HyperLogLog")
+        raise CorruptRecord("invalid HyperLogLog encoding")
     if data.startswith(_DENSE):
         bits = int.from_bytes(data[_HEADER:], "little")
         text = bits.to_bytes(_DENSE_BYTES, "little")
@@ -72,7 +72,7 @@ def _registers(payload: Buffer) -> list[int]:
         else:
             registers += [0] * (code + 1)
     if len(registers) != _REGISTERS:
-        raise CorruptRecord("not a HyperLogLog")
+        raise CorruptRecord("invalid HyperLogLog encoding")
     return registers
 
 

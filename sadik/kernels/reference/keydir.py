@@ -127,7 +127,7 @@ def _entries(entries: Buffer) -> list[tuple[bytes, int, int, int, int, int]]:
 def _digest(digest: Buffer) -> bytes:
     whole = bytes(digest)
     if len(whole) != 16:
-        raise ValueError(f"digest has {len(whole)} bytes, but 16 are needed")
+        raise ValueError(f"invalid digest: expected 16 bytes, got {len(whole)}")
     return whole
 
 
@@ -184,7 +184,7 @@ class Keydir:
         if size > len(mapped):
             raise ValueError("size exceeds the mapped view")
         if residency is not None and 8 * _BLOCK_BYTES * len(residency.cached) < len(mapped):
-            raise ValueError("the bitmap of cached blocks is too short")
+            raise ValueError("the cached-block bitmap is too short for the segment")
         codec = segment_kernel.Codec(salt)
         handle = next(number for number in range(65536) if number not in self._segments)
         if handle == 65535:
@@ -196,7 +196,7 @@ class Keydir:
         """Unregister a segment and return its view. Raises ValueError if keys still point to it."""
         self._segment(segment)
         if any(key.segment == segment for key in self._keys.values()):
-            raise ValueError("keys still point to the segment")
+            raise ValueError("cannot detach the segment: keys still refer to it")
         return self._segments.pop(segment).view
 
     def set_size(self, segment: int, size: int) -> None:
@@ -217,7 +217,7 @@ class Keydir:
 
     def _segment(self, segment: int) -> _Segment:
         if segment not in self._segments:
-            raise ValueError(f"no segment {segment} is attached")
+            raise ValueError(f"segment {segment} is not attached")
         return self._segments[segment]
 
     # Adding records
@@ -248,17 +248,17 @@ class Keydir:
         attached = self._segment(segment)
         data = bytes(records)
         if base + len(data) > min(len(attached.view), 1 << 32):
-            raise ValueError("records reach beyond the segment")
+            raise ValueError("records extend past the end of the segment")
         if attached.residency is not None and data:
             for block in range(base // _BLOCK_BYTES, (base + len(data) - 1) // _BLOCK_BYTES + 1):
                 attached.residency.cached[block // 8] |= 1 << block % 8
         at = count = 0
         while at < len(data):
             if len(data) - at < RECORD_HEADER_BYTES:
-                raise ValueError("the data ends in the middle of a record header")
+                raise ValueError("truncated record header")
             length, seq, digest, space, flags = _fields(data, at)
             if length > len(data) - at or seq == 0:
-                raise ValueError("the data ends in the middle of a record")
+                raise ValueError("truncated or invalid record")
             attached.size = max(attached.size, base + at + length)
             unscanned = digest in self._keys and self._keys[digest].unscanned
             self._forget(digest)
@@ -354,7 +354,7 @@ class Keydir:
         destination = self._segment(target)
         data = bytes(records)
         if base + len(data) > min(len(destination.view), 1 << 32):
-            raise ValueError("records reach beyond the segment")
+            raise ValueError("records extend past the end of the segment")
         at = moved = 0
         while at + RECORD_HEADER_BYTES <= len(data):
             length, seq, digest, _, flags = _fields(data, at)
@@ -392,7 +392,9 @@ class Keydir:
     def keys_after(self, after: Buffer, count: int) -> list[tuple[bytes, int]]:
         """Return (digest, space) of the next ``count`` keys, without any read. An untracked space is 0."""
         if len(low := bytes(after)) not in (0, 16) or count < 1:
-            raise ValueError("the bound must be a digest, and count at least 1")
+            raise ValueError(
+                "invalid scan arguments: expected a 16-byte or empty cursor and a positive count"
+            )
         keys = self._keys.items()
         return sorted((digest, key.space) for digest, key in keys if digest > low and not key.removed)[:count]
 
@@ -587,7 +589,7 @@ class Keydir:
         """
         low, high = bytes(after), bytes(stop)
         if len(low) not in (0, 16) or len(high) != 16:
-            raise ValueError("scan bounds must be 16-byte digests; only the first may be empty")
+            raise ValueError("invalid scan bounds: expected 16-byte digests (the start may be empty)")
         if count < 1:
             raise ValueError("count must be at least 1")
         records: list[tuple[bytes, int, int, bytes, bytes | None]] = []

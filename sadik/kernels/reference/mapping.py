@@ -45,7 +45,7 @@ def map_file(fd: int, length: int) -> Buffer:
         ValueError: ``length`` < 1.
     """
     if length < 1:
-        raise ValueError(f"cannot map {length} bytes")
+        raise ValueError(f"cannot map {length} bytes: the length must be positive")
     address = _libc.mmap(None, length, _PROT_READ, _MAP_SHARED, fd, 0)
     if address == _FAILED:
         code = ctypes.get_errno()

@@ -148,7 +148,7 @@ class Tree:
             or len(raw_old_prints) < 8 * count
             or len(raw_new_prints) < 8 * count
         ):
-            raise ValueError("a buffer is too short")
+            raise ValueError(f"digest or fingerprint buffer is too short for {count} keys")
         for i in range(count):
             (old,) = struct.unpack_from("<Q", raw_old_prints, 8 * i)
             (new,) = struct.unpack_from("<Q", raw_new_prints, 8 * i)

@@ -107,9 +107,9 @@ def _chosen(batch: Batch, index: Buffer) -> list[int]:
     batch._check()
     chosen = numbers(index, "i")
     if not 1 <= len(chosen) <= COUNT_MAX:
-        raise ValueError(f"a packet must have 1 to {COUNT_MAX} operations")
+        raise ValueError(f"invalid operation count for a packet: expected 1 to {COUNT_MAX}")
     if not all(0 <= i < batch.count for i in chosen):
-        raise ValueError("there is no such operation")
+        raise ValueError("operation index out of range")
     return chosen
 
 
@@ -127,11 +127,11 @@ def encode_sets(batch: Batch, index: Buffer, reason: int, owner: bytes = b"") ->
     """
     chosen = _chosen(batch, index)
     if not 0 <= reason <= 255 or len(owner) > 255:
-        raise ValueError("reason must be a byte, and owner at most 255 bytes")
+        raise ValueError("reason code or owner length is out of range (0 to 255)")
     digests, names = [batch.digest(i) for i in chosen], [batch.name(i) for i in chosen]
     sets = [batch.set(i) for i in chosen]
     if not all(sets):
-        raise ValueError("an operation has no version set")
+        raise ValueError("cannot encode an operation that has no version set")
     header = _SETS_HEADER.pack(len(chosen), reason, len(owner), 0)
     return b"".join([header, owner, *digests, _lengths(names), _lengths(sets), *names, *sets])
 
@@ -140,7 +140,7 @@ def pass_sets(batch: Batch, index: Buffer, reason: int) -> bytes:
     """Encode the payloads of some MERGE operations for another node. Raises as ``encode_sets``."""
     chosen = _chosen(batch, index)
     if not 0 <= reason <= 255:
-        raise ValueError("reason must be a byte")
+        raise ValueError("reason code is out of range (0 to 255)")
     digests, names = [batch.digest(i) for i in chosen], [batch.name(i) for i in chosen]
     sets = [batch.payload(i) for i in chosen]
     header = _SETS_HEADER.pack(len(chosen), reason, 0, 0)
@@ -154,7 +154,7 @@ def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
             raise ValueError("digests and lengths do not match the number of version sets")
     total = sum(scan[0] for scan in scans)
     if total > COUNT_MAX or not 0 <= reason <= 255:
-        raise ValueError("a packet must have at most 2**24 version sets, and a one-byte reason")
+        raise ValueError("cannot encode packet: too many version sets, or invalid reason code")
     header = _SETS_HEADER.pack(total, reason, 0, 0)
     columns = [b"".join([scan[column] for scan in scans]) for column in range(1, 6)]  # type: ignore[misc]
     return b"".join([header, *columns]) if total else b""
@@ -163,7 +163,7 @@ def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
 def encode_operations(batch: Batch, index: Buffer, timeout_ms: int, layout: int) -> bytes:
     """Encode some operations of a batch for another coordinator."""
     if not 0 <= timeout_ms < 1 << 32 or not 0 <= layout < 1 << 64:
-        raise OverflowError("timeout_ms must be a uint32, and layout a uint64")
+        raise OverflowError("timeout_ms (uint32) or layout (uint64) is out of range")
     chosen = _chosen(batch, index)
     times = numbers(batch.ttl_ms, "q")
     names, payloads = [batch.name(i) for i in chosen], [batch.payload(i) for i in chosen]
@@ -204,7 +204,7 @@ def encode_answers(batch: Batch, first: int, stop: int, failures: bytes = b"") -
     starts, lengths = numbers(batch.value_starts, "q"), numbers(batch.value_lengths, "q")
     for i in range(first, stop):
         if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(batch.values):
-            raise ValueError("a value lies outside the batch")
+            raise ValueError("value is out of bounds of the values buffer")
     values = [
         bytes(batch.values[starts[i] : starts[i] + lengths[i]]) if batch.status[i] == OK else b""
         for i in range(first, stop)
@@ -218,10 +218,10 @@ def encode_differences(compared: Compared, first: int, stop: int) -> bytes:
     status, sets, set_offsets = compared
     offsets = numbers(set_offsets, "q")
     if not 0 <= first <= stop <= min(len(status), len(offsets) - 1):
-        raise ValueError(f"{first} to {stop} is not a valid range of the compared records")
+        raise ValueError(f"invalid record range {first} to {stop}")
     bounds = offsets[first : stop + 1]
     if bounds != sorted(bounds) or bounds[0] < 0 or bounds[-1] > len(sets):
-        raise ValueError("a version set lies outside the sets buffer")
+        raise ValueError("version set is out of bounds of its buffer")
     if not any(status[first:stop]):
         return b""
     parts = [bytes(sets[offsets[i] : offsets[i + 1]]) for i in range(first, stop)]
@@ -236,7 +236,7 @@ class _Reader:
 
     def __init__(self, packet: bytes, header: struct.Struct, operation_bytes_min: int) -> None:
         if len(packet) < header.size:
-            raise ProtocolError("a packet is shorter than its header")
+            raise ProtocolError("truncated packet header")
         self.fields = header.unpack_from(packet)
         self.count: int = self.fields[0]
         if not 1 <= self.count <= (len(packet) - header.size) // operation_bytes_min:
@@ -276,7 +276,7 @@ class _Reader:
             except ValueError:
                 bucket = 0
             if not bucket:
-                raise ProtocolError("a packet holds a record name that is not a valid bucket and key")
+                raise ProtocolError("invalid record name in packet")
         return slices
 
     def end(self) -> None:
@@ -297,7 +297,7 @@ def _readers(packets: list[bytes], header: struct.Struct, operation_bytes_min: i
         raise ValueError("no packets")
     readers = [_Reader(packet, header, operation_bytes_min) for packet in packets]
     if sum(reader.count for reader in readers) > COUNT_MAX:
-        raise ProtocolError(f"packets hold more than {COUNT_MAX} operations")
+        raise ProtocolError(f"too many operations in packets: the limit is {COUNT_MAX}")
     return readers
 
 
@@ -354,7 +354,7 @@ def decode_operations(packets: list[bytes]) -> tuple[Batch, list[int], list[int]
             is_timed = -1 <= ttl_ms <= (_TTL_MS_MAX if kind in WITH_TTL else -1)
             fits = kind in WITH_TEXT or payload_bytes == PAYLOADS.get(kind, 0)
             if not (kind in OF_CLIENTS and is_timed and fits):
-                raise ProtocolError("a packet holds an unknown operation kind")
+                raise ProtocolError("unknown or malformed operation in packet")
     batch, stops = _batch_of(packets, parts)
     return batch, stops, timeouts_ms, layouts
 
@@ -389,18 +389,16 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
         raise ProtocolError("the value lengths in a response do not match its size")
     for i, outcome, value in zip(chosen, status, values, strict=True):
         if outcome > FAILED or (value and outcome != OK):
-            raise ProtocolError(
-                "a response has an unknown status, or a value for an operation that returns none"
-            )
+            raise ProtocolError("invalid response: unknown status or unexpected value")
         if outcome == NOTHING and batch.kinds[i] in (SET, APPEND, SCORE):
-            raise ProtocolError("a response to a write has the status for a missing value")
+            raise ProtocolError("invalid response: unexpected not-found status for a write")
         if outcome == OK and batch.kinds[i] == LOOK and len(value) != 16:
-            raise ProtocolError("a response to a LOOK operation does not hold two numbers")
+            raise ProtocolError("invalid response to a LOOK operation: expected 16 bytes")
         if outcome == FAILED and not failures:
-            raise ProtocolError("a response reports a failure without a reason")
+            raise ProtocolError("invalid response: failure status without an error message")
     is_wanted = [1] * len(chosen) if wanted is None else numbers(wanted, "B")
     if len(is_wanted) < len(chosen):
-        raise ValueError(f"wanted has {len(is_wanted)} bytes, but {len(chosen)} are needed")
+        raise ValueError(f"'wanted' is too short: expected {len(chosen)} bytes, got {len(is_wanted)}")
     for i, outcome, value, mark in zip(chosen, status, values, is_wanted, strict=False):
         if mark:
             batch.answer(i, outcome, value)
@@ -417,5 +415,5 @@ def decode_differences(packet: bytes, count: int) -> list[tuple[int, int, bytes]
         sets.append(packet[at : at + length])
         at += length
     if at != len(packet) or any(outcome > UNREADABLE for outcome in status):
-        raise ProtocolError("the lengths in a read response do not match its size")
+        raise ProtocolError("invalid read response: length mismatch or unknown status")
     return [(i, outcome, sets[i]) for i, outcome in enumerate(status) if outcome]

@@ -149,9 +149,9 @@ class Table:
         read_local: Buffer | None = None,
     ) -> None:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
-            raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
+            raise ValueError("replica count or partition_bits is out of range (0 to 16)")
         if not -1 <= me < _NO_NODE or not 0 <= nodes <= _NO_NODE:
-            raise ValueError("me must be the local node's number, or -1")
+            raise ValueError("local node index or node count is out of range")
         self.n, self.next_n, self.me, self.nodes, self._partition_bits = n, next_n, me, nodes, partition_bits
         self._replicas = self._pairs(primaries, reachable, n)
         self._coordinators = [row[0] for row in self._rows(coordinators, 1)]
@@ -159,12 +159,12 @@ class Table:
         self._next_replicas = [_NO_NODES] * (1 << partition_bits)
         if next_n:
             if next_primaries is None or next_reachable is None:
-                raise TypeError("the table of next replicas is missing")
+                raise TypeError("next_primaries and next_reachable are required when next_n is set")
             self._next_replicas = self._pairs(next_primaries, next_reachable, next_n)
         self._local = [self._local_quorums(quorums) for quorums in (local, next_local)]
         self._site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
         if len(self._site) < nodes or max(self._site, default=0) >= SITES_MAX:
-            raise ValueError(f"site numbers must be below {SITES_MAX}, one for each of {nodes} nodes")
+            raise ValueError(f"invalid site list: expected {nodes} site numbers below {SITES_MAX}")
         self._for_reads = copy(self)
         if local is not None and read_local is not None:
             self._for_reads._local = [self._local_quorums(read_local), []]
@@ -175,7 +175,7 @@ class Table:
             return []
         flat = numbers(source, "H")[: 2 << self._partition_bits]
         if len(flat) < 2 << self._partition_bits or max(flat[1::2]) > _N_MAX:
-            raise ValueError("each partition needs a local quorum of 0 to 16")
+            raise ValueError("invalid local quorum: expected 0 to 16 for each partition")
         return list(zip(flat[::2], flat[1::2], strict=True))
 
     def _voters(self, following: int, partition: int) -> list[tuple[int, int]]:
@@ -189,7 +189,7 @@ class Table:
         pairs = list(zip(self._rows(primaries, n), self._rows(reachable, n), strict=True))
         for owners, asked in pairs:
             if any(owner == _NO_NODE != node for owner, node in zip(owners, asked, strict=True)):
-                raise ValueError("reachable names a node in a slot that has no primary")
+                raise ValueError("invalid routing table: a fallback node has no primary")
         return pairs
 
     def _rows(self, source: Buffer, width: int) -> list[list[int]]:
@@ -197,9 +197,11 @@ class Table:
         partitions = 1 << self._partition_bits
         flat = numbers(source, "H")[: partitions * width]
         if len(flat) < partitions * width:
-            raise ValueError(f"{len(flat)} numbers are too few for {partitions} partitions")
+            raise ValueError(
+                f"routing table is too short for {partitions} partitions: got {len(flat)} entries"
+            )
         if any(node != _NO_NODE and node >= self.nodes for node in flat):
-            raise ValueError(f"a table has a node number that is out of range for {self.nodes} nodes")
+            raise ValueError(f"node index in routing table is out of range for {self.nodes} nodes")
         return [flat[width * i : width * (i + 1)] for i in range(partitions)]
 
     def _partition(self, digest: bytes) -> int:
@@ -230,7 +232,7 @@ class Tally:
     def __init__(self, batch: Batch, stops: list[int]) -> None:
         batch._check()
         if sorted(stops) != stops or [0, *stops][-1] != batch.count or min(stops, default=0) < 0:
-            raise ValueError("stops must ascend, up to the number of operations")
+            raise ValueError("invalid stops: expected ascending offsets ending at the batch size")
         self.batch = batch
         self.missed = self.reads = self.writes = self.waiting = 0
         self._tables: list[tuple[int, int, Table]] = []
@@ -277,7 +279,7 @@ class Tally:
         batch._check_stretch(first, stop)
         quorums = [r, w, next_w, *(max(quorum, EACH) if quorum >= 0 else -99 for quorum in (pr, pw, next_pw))]
         if not all(EACH <= quorum <= _N_MAX for quorum in quorums):
-            raise ValueError("a quorum must be 0 to 16, or a per-site quorum")
+            raise ValueError("invalid quorum: expected 0 to 16, LOCAL or EACH")
         if source in (CLIENT, PEER) and not self._tables:
             self._is_forwarded = source == PEER
             self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}
@@ -350,7 +352,7 @@ class Tally:
             fallback for other nodes, or is in different replica sets of different partitions.
         """
         if self._asked:
-            raise ValueError("the batch has been sent already")
+            raise ValueError("the batch has already been sent")
         self._asked = True
         shares: dict[tuple[int, int, int, int], list[int]] = {}
         for first, stop, table in self._tables:
@@ -453,7 +455,7 @@ class Tally:
         chosen = numbers(index, "i")
         marks = [1] * len(chosen) if good is None else numbers(good, "B")
         if len(marks) < len(chosen):
-            raise ValueError(f"good has {len(marks)} bytes, but {len(chosen)} are needed")
+            raise ValueError(f"'good' is too short: expected {len(chosen)} bytes, got {len(marks)}")
         for i, mark in zip(chosen, marks, strict=False):
             self.batch._check_index(i)
             _count(self._counts[i].outstanding, sets, -1)

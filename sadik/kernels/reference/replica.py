@@ -135,9 +135,9 @@ def _sets_of(count: int, status: Buffer, data: Buffer, offsets: Buffer) -> list[
     if len(states) < count or len(bounds) < count + 1:
         raise ValueError(f"the read result is too short for {count} operations")
     if any(state > _ERROR for state in states):
-        raise ValueError("a stored status must be STORED, ABSENT or ERROR")
+        raise ValueError("invalid read status: expected STORED, ABSENT or ERROR")
     if bounds != sorted(bounds) or bounds[0] < 0 or bounds[-1] > len(content):
-        raise ValueError("stored offsets must ascend within the data")
+        raise ValueError("stored offsets are unsorted or out of bounds")
     sets: list[bytes | None] = []
     for i, state in enumerate(states):
         encoded = content[bounds[i] : bounds[i + 1]] if state == _STORED else b""
@@ -161,7 +161,7 @@ def _stored_sets(batch: Batch, stored: Stored) -> list[bytes | None]:
         raise ValueError("the read result has more records than the batch has operations")
     stored_sets = _sets_of(taken, status, data, offsets)
     if any(not -1 <= before < i for i, before in enumerate(numbers(batch.previous, "i")[:taken])):
-        raise ValueError("previous must be -1 or the index of an earlier write")
+        raise ValueError("invalid 'previous' link: expected -1 or the index of an earlier write")
     return stored_sets
 
 
@@ -169,7 +169,7 @@ def _payloads(batch: Batch, count: int) -> list[bytes]:
     starts, lengths = numbers(batch.payload_starts, "q"), numbers(batch.payload_lengths, "q")
     for start, length in zip(starts[:count], lengths[:count], strict=True):
         if start < 0 or length < 0 or start + length > len(batch.data):
-            raise ValueError("a payload lies outside data")
+            raise ValueError("payload is out of bounds of the batch's data")
     return [bytes(batch.data[starts[i] : starts[i] + lengths[i]]) for i in range(count)]
 
 
@@ -179,12 +179,12 @@ def _check_operations(batch: Batch, payloads: list[bytes]) -> None:
         if batch.kinds[i] not in OF_CLIENTS:
             raise ValueError("the operation kind is not valid for client requests")
         if len(payload) != PAYLOADS.get(batch.kinds[i], len(payload)):
-            raise ValueError("an ADD needs a payload of 8 bytes, and a MAKE needs 1 byte")
+            raise ValueError(f"invalid payload length for operation kind {batch.kinds[i]}")
         if links[i] >= 0 and not batch.kinds[links[i]] & WRITES:
-            raise ValueError("previous must be -1 or the index of an earlier write")
+            raise ValueError("invalid 'previous' link: expected -1 or the index of an earlier write")
         fits = len(payload) <= _PAYLOAD_BYTES_MAX and -1 <= times[i] < _TIME_LIMIT
         if batch.kinds[i] in WITH_TEXT and not fits:
-            raise ValueError("a payload is too long, or ttl_ms is not -1 or below 2**62")
+            raise ValueError("payload length or ttl_ms is out of range")
 
 
 def apply(
@@ -254,7 +254,7 @@ def apply(
     _check_uint64(timestamp_earliest, "timestamp_earliest")
     _check_uint64(series_earliest, "series_earliest")
     if not 0 <= now_ms < _TIME_LIMIT:
-        raise ValueError("now_ms must be Unix milliseconds")
+        raise ValueError(f"now_ms is out of range: {now_ms}")
     payloads = _payloads(batch, len(stored_sets))
     _check_operations(batch, payloads)
     sets: list[bytes] = []

@@ -134,7 +134,7 @@ class Parser:
 
     def __init__(self, bulk_bytes_max: int, request_bytes_max: int, arguments_max: int = 1048576) -> None:
         if bulk_bytes_max < 1 or request_bytes_max < 1 or not 1 <= arguments_max < 2**31:
-            raise ValueError("a limit of the parser is out of range")
+            raise ValueError("bulk_bytes_max, request_bytes_max or arguments_max is out of range")
         self._bulk_bytes_max = bulk_bytes_max
         self._request_bytes_max = request_bytes_max
         self._arguments_max = arguments_max
@@ -589,7 +589,7 @@ class Runs:
         Cost: the system calls, and about 100 ns per client.
         """
         if not all(0 <= number < len(self.lanes) for number in numbers):
-            raise ValueError("the run number is out of range")
+            raise ValueError("run index out of range")
         spans = [(self.stops[number - 1] if number else 0, self.stops[number]) for number in numbers]
         # All replies are encoded first, so that an invalid run raises before any client is answered.
         replies = [

@@ -346,9 +346,9 @@ def values_of(batch: Batch, first: int, stop: int, row: Row) -> list[bytes | Non
             values.append(b"")
         else:
             if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(batch.values):
-                raise ValueError("a value lies outside the values buffer")
+                raise ValueError("value is out of bounds of the values buffer")
             if wanted == LOOK and lengths[i] != 16:
-                raise ValueError("the result of a LOOK must be two numbers")
+                raise ValueError(f"invalid LOOK result: expected 16 bytes, got {lengths[i]}")
             values.append(bytes(batch.values[starts[i] : starts[i] + lengths[i]]))
     if row.kinds == (ADD, GET):
         return values[1::2]
@@ -422,7 +422,7 @@ def siblings_reply(answer: bytes) -> bytes:
             array([bulk(answer[at - length : at]), int_reply(timestamp >> 16), int_reply(expiry)])
         )
     if len(siblings) < count or at > len(answer):
-        raise ValueError("a value lies outside the values buffer")
+        raise ValueError("value is out of bounds of the values buffer")
     return array([bulk(answer[4 : 4 + size]), array(siblings)])
 
 
@@ -430,7 +430,7 @@ def range_of(batch: Batch, i: int) -> list[int]:
     """The (start, end) of a GETRANGE, which are stored in the batch's data right after the name."""
     stop = item(batch.name_starts, "q", i) + item(batch.name_lengths, "q", i)
     if stop < 0 or stop + 16 > len(batch.data):
-        raise ValueError("a range lies outside of data")
+        raise ValueError("GETRANGE arguments are out of bounds of the batch's data")
     return numbers(batch.data[stop : stop + 16], "q")
 
 

@@ -32,7 +32,9 @@ def _items(source: Buffer, letter: str, name: str, *, least: int = 0) -> list[in
     data = bytes(memoryview(source))
     size = struct.calcsize(letter)
     if len(data) % size or len(data) < least * size:
-        raise ValueError(f"{name} has {len(data)} bytes: too few, or not a multiple of {size}")
+        raise ValueError(
+            f"invalid length of {name}: expected {least} or more {size}-byte items, got {len(data)} bytes"
+        )
     return list(struct.unpack(f"<{len(data) // size}{letter}", data))
 
 
@@ -72,11 +74,11 @@ class Ring:
         self._hosts = _items(hosts, "I", "hosts", least=1)
         self._zones = _items(zones, "I", "zones", least=1)
         if len(self._tokens) != len(self._owners) or len(self._hosts) != len(self._zones):
-            raise ValueError("lengths do not match")
+            raise ValueError("length mismatch between tokens and owners, or hosts and zones")
         if any(left >= right for left, right in zip(self._tokens, self._tokens[1:], strict=False)):
             raise ValueError("tokens must be strictly increasing")
         if any(owner >= len(self._hosts) for owner in self._owners):
-            raise ValueError("an owner is not a node")
+            raise ValueError("token owner is not a valid node index")
         self.token_count: Final = len(self._tokens)
         self.node_count: Final = len(self._hosts)
 
@@ -164,23 +166,23 @@ class Ring:
             return [True] * self.node_count
         flags = bytes(memoryview(up))
         if len(flags) < self.node_count:
-            raise ValueError(f"up has {len(flags)} bytes, but {self.node_count} are needed")
+            raise ValueError(f"'up' is too short: expected {self.node_count} bytes, got {len(flags)}")
         return [flag != 0 for flag in flags]
 
     def _batch(self, count: int, tokens: Buffer) -> list[int]:
         count = _number(count, 0, 1 << 40, "count")
         data = bytes(memoryview(tokens))
         if len(data) < 8 * count:
-            raise ValueError(f"tokens has {len(data)} bytes, but {8 * count} are needed")
+            raise ValueError(f"token buffer is too short: expected {8 * count} bytes, got {len(data)}")
         return list(struct.unpack(f"<{count}Q", data[: 8 * count]))
 
     @staticmethod
     def _put(out: Buffer, need: int, index: int, nodes: list[int]) -> None:
         view = memoryview(out)
         if view.readonly:
-            raise BufferError("out is read-only")
+            raise BufferError("output buffer is read-only")
         if view.nbytes < 4 * need:
-            raise ValueError(f"out has {view.nbytes} bytes, but {4 * need} are needed")
+            raise ValueError(f"output buffer is too short: expected {4 * need} bytes, got {view.nbytes}")
         # An empty array cannot be cast, and need not be.
         if nodes:
             struct.pack_into(f"<{len(nodes)}I", view.cast("B"), 4 * index, *nodes)

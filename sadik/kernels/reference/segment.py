@@ -144,9 +144,9 @@ def crc32c(data: Buffer, seed: int = 0) -> int:
 
 def _check_lengths(digest: Buffer, name: Buffer, value: Buffer) -> None:
     if len(memoryview(digest)) != 16:
-        raise ValueError("a digest must be 16 bytes")
+        raise ValueError("invalid digest: expected 16 bytes")
     if len(memoryview(name)) > NAME_BYTES_MAX or len(memoryview(value)) > VALUE_BYTES_MAX:
-        raise ValueError("name or value is too long")
+        raise ValueError("record name or value is too long")
 
 
 def _number(value: int, bits: int) -> int:
@@ -159,13 +159,13 @@ def _check_bounds(offset: int, seq: int, count: int, length: int) -> None:
     if seq < 1 or count > SEQ_MAX - seq + 1:
         raise ValueError(f"sequence number {seq} is outside 1..2**48-1")
     if offset + length > 1 << 32 or offset >= 1 << 32:
-        raise OverflowError("records reach beyond 4 GiB")
+        raise OverflowError("records exceed the 4 GiB segment size limit")
 
 
 def _acquired(source: Buffer, need: int, name: str) -> bytes:
     data = bytes(source)
     if len(data) < need:
-        raise ValueError(f"{name} has {len(data)} bytes, but {need} are needed")
+        raise ValueError(f"{name} is too short: expected {need} bytes, got {len(data)}")
     return data
 
 
@@ -290,15 +290,15 @@ class Codec:
         all_spaces = struct.unpack_from(f"<{count}I", _acquired(spaces, 4 * count, "spaces"))
         all_flags = _acquired(flags, count, "flags")
         if offsets[0] < 0 or offsets[-1] > len(all_values):
-            raise ValueError("value_offsets reach outside of values")
+            raise ValueError("value_offsets are out of bounds")
         rows = []
         for i in range(count):
             if offsets[i + 1] < offsets[i] or offsets[i + 1] > len(all_values):
-                raise ValueError(f"value_offsets decrease or reach outside of values at operation {i}")
+                raise ValueError(f"value_offsets are unsorted or out of bounds at operation {i}")
             if offsets[i + 1] == offsets[i]:
                 continue
             if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(all_names):
-                raise ValueError(f"name of operation {i} reaches outside of names")
+                raise ValueError(f"record name of operation {i} is out of bounds")
             if all_flags[i] not in (0, FLAG_DEAD):
                 raise ValueError(f"flags {all_flags[i]} of operation {i} are reserved for the engine")
             digest = all_digests[16 * i : 16 * i + 16]
@@ -326,7 +326,7 @@ class Codec:
         raw = bytes(data)
         _number(base, 64), _number(end, 64)
         if end > 1 << 32 or base >= 1 << 32 or base + len(raw) > end:
-            raise ValueError("the data reaches beyond the end")
+            raise ValueError("data extends past the end of the segment")
         entries = []
         stop, reason, need = base, END, 0
         durable = seq_first = seq_next = 0
@@ -373,7 +373,7 @@ class Codec:
         raw = bytes(data)
         _number(base, 64), _number(start, 64)
         if not base <= start <= base + len(raw):
-            raise ValueError("start is outside of the data")
+            raise ValueError(f"start offset {start} is out of bounds")
         for offset in range(start, base + len(raw) - RECORD_HEADER_BYTES + 1):
             if self._header_at(raw, base, offset) is not None:
                 return offset
@@ -389,14 +389,14 @@ class Codec:
         raw = bytes(data)
         _number(base, 64), _number(offset, 64)
         if not base <= offset <= base + len(raw):
-            raise ValueError("offset is outside of the data")
+            raise ValueError(f"offset {offset} is out of bounds")
         header = self._header_at(raw, base, offset)
         if header is None:
-            raise CorruptRecord("no record at this offset")
+            raise CorruptRecord(f"no record at offset {offset}")
         start = offset - base + RECORD_HEADER_BYTES
         body = raw[start : start + header.name_length + header.value_length]
         if len(body) != header.name_length + header.value_length or crc32c(body) != header.body_crc:
-            raise CorruptRecord("the record fails its checksum")
+            raise CorruptRecord("record checksum mismatch")
         name, value = body[: header.name_length], body[header.name_length :]
         return Record(header.seq, header.digest, header.space, header.flags, name, value)
 
@@ -423,14 +423,14 @@ class Codec:
         ]
         for _, _, at, length, _, _ in chosen:
             if at < base or at + length > base + len(raw) or length < RECORD_HEADER_BYTES:
-                raise ValueError("an entry lies outside of the data")
+                raise ValueError("index entry is out of bounds")
         _check_bounds(offset, 1, 0, sum(entry[3] for entry in chosen))
         out = b""
         numbers = []
         for _, _, at, length, _, _ in chosen:
             header = source._header_at(raw, base, at)
             if header is None or header.length != length:
-                raise CorruptRecord("the record fails its checksum")
+                raise CorruptRecord("record checksum mismatch")
             record = raw[at - base : at - base + length]
             covered = record[_CHECKS.size : RECORD_HEADER_BYTES]
             out += self._seal(offset + len(out), covered) + record[RECORD_HEADER_BYTES:]

@@ -345,9 +345,7 @@ def increment(
     entries, values = decode(data)
     known = max([cleared_at, *(seen for _, seen in entries)])
     if timestamp <= known:
-        raise InvalidRequest(
-            "the timestamp of an increment must be greater than every timestamp in the version set"
-        )
+        raise InvalidRequest("stale increment timestamp: not newer than the version set")
     since = min(timestamp, max(known, earliest) + _SERIES_GAP) if earliest else timestamp
     for value in values:
         series = _series(value)

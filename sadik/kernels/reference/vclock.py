@@ -88,7 +88,7 @@ class VectorClock(Mapping[Actor, int]):
         now_ms: int = 0,
     ) -> None:
         if hasattr(self, "_pairs"):
-            raise TypeError("a VectorClock is immutable")
+            raise TypeError("VectorClock is immutable")
         _checked(now_ms, 2**63, "a time")
         self._pairs: dict[Actor, tuple[int, int]] = {}
         given: Any = counters
@@ -100,7 +100,7 @@ class VectorClock(Mapping[Actor, int]):
             pair = _checked(counter, 2**64, "a counter"), _checked(time_ms, 2**63, "a time")
             actor = _checked_actor(actor)
             if counter and actor in self._pairs:
-                raise InvalidRequest("an actor occurs twice")
+                raise InvalidRequest("duplicate actor in vector clock")
             if counter:
                 self._pairs[actor] = pair
 
@@ -239,7 +239,7 @@ class VectorClock(Mapping[Actor, int]):
 
 def _check_clock(other: object) -> None:
     if not isinstance(other, VectorClock):
-        raise TypeError(f"a VectorClock is needed, not {type(other).__name__}")
+        raise TypeError(f"expected a VectorClock, got {type(other).__name__}")
 
 
 def decode(data: Buffer) -> VectorClock:
@@ -257,18 +257,18 @@ def decode(data: Buffer) -> VectorClock:
                 at += 2
                 name = raw[at : at + size]
                 if len(name) < size:
-                    raise CorruptRecord("not a vector clock: it is truncated")
+                    raise CorruptRecord("invalid vector clock: truncated data")
                 actor = name.decode()
                 at += size
             elif kind == 0:
                 (actor,) = struct.unpack_from("<Q", raw, at)
                 at += 8
             else:
-                raise CorruptRecord("not a vector clock: it holds an actor of unknown kind")
+                raise CorruptRecord("invalid vector clock: unknown actor type")
             triples.append((actor, counter, time_ms))
         clock = VectorClock.from_pairs(triples)
     except (struct.error, UnicodeDecodeError, InvalidRequest):
-        raise CorruptRecord("not a vector clock: it is damaged") from None
+        raise CorruptRecord("invalid vector clock: malformed data") from None
     if version != 1 or at != len(raw) or clock.encode() != raw:
-        raise CorruptRecord("not a vector clock: it is not in canonical form")
+        raise CorruptRecord("invalid vector clock: non-canonical encoding")
     return clock

@@ -108,12 +108,12 @@ class Value(NamedTuple):
 def check_uint64(*numbers: int) -> None:
     for number in numbers:
         if not 0 <= index(number) <= UINT64_MAX:
-            raise InvalidRequest("a number must be 0 to 2**64 - 1")
+            raise InvalidRequest(f"actor or timestamp is out of range for a uint64: {number}")
 
 
 def check_time(time_ms: int) -> None:
     if not -1 <= index(time_ms) < 2**63:
-        raise InvalidRequest("a time must be -1 or Unix milliseconds")
+        raise InvalidRequest(f"invalid time {time_ms}: expected -1 or a Unix time in milliseconds")
 
 
 def checked_entries(entries: Entries) -> list[tuple[int, int]]:
@@ -123,7 +123,7 @@ def checked_entries(entries: Entries) -> list[tuple[int, int]]:
     if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(
         timestamp == 0 for _, timestamp in pairs
     ):
-        raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
+        raise InvalidRequest("invalid version vector: unsorted or duplicate actors, or a zero timestamp")
     return pairs
 
 
@@ -131,15 +131,15 @@ def broken_rule(entries: list[tuple[int, int]], values: list[Value]) -> str | No
     """The first invariant of a set that does not hold, or None."""
     seen = dict(entries)
     if any(left[0] >= right[0] for left, right in pairwise(entries)) or 0 in seen.values():
-        return "its entries are not in order"
+        return "entries are not in order"
     if any(left[:2] >= right[:2] for left, right in pairwise(values)):
-        return "its values are not in order"
+        return "values are not in order"
     for value in values:
         if not 0 < value.stamp <= seen.get(value.actor, 0):
-            return "it holds a value that its version vector does not cover"
+            return "value not covered by the version vector"
         odd_tombstone = value.flags == TOMBSTONE and value.payload
         if value.flags > TOMBSTONE or value.expires_at_ms < -1 or odd_tombstone:
-            return "it holds a value with invalid fields"
+            return "value with invalid fields"
     return None
 
 
@@ -159,7 +159,7 @@ def packed(entries: list[tuple[int, int]], values: list[Value]) -> bytes:
     if not entries:
         return b""
     if len(entries) > COUNT_MAX or len(values) > COUNT_MAX:
-        raise LimitReached(f"a version set holds at most {COUNT_MAX} entries and as many values")
+        raise LimitReached(f"version set too large: more than {COUNT_MAX} entries or values")
     return b"".join(
         [
             HEADER.pack(1, 0, len(entries), len(values)),
@@ -179,14 +179,14 @@ def encode(entries: Entries, values: Sequence[Value]) -> bytes:
     pairs = checked_entries(entries)
     checked = []
     if len(pairs) > COUNT_MAX or len(values) > COUNT_MAX:
-        raise InvalidRequest(f"a version set holds at most {COUNT_MAX} entries and as many values")
+        raise InvalidRequest(f"version set too large: more than {COUNT_MAX} entries or values")
     for actor, timestamp, flags, kind, expires_at_ms, metadata, payload in values:
         check_fields(actor, timestamp, flags, kind, expires_at_ms, metadata, payload)
         checked.append(Value(actor, timestamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload)))
     if not pairs and checked:
-        raise InvalidRequest("not a version set: it holds values without entries")
+        raise InvalidRequest("invalid version set: values without a version vector")
     if rule := broken_rule(pairs, checked):
-        raise InvalidRequest(f"not a version set: {rule}")
+        raise InvalidRequest(f"invalid version set: {rule}")
     return packed(pairs, checked)
 
 
@@ -196,7 +196,7 @@ def check_fields(
     check_uint64(actor, timestamp)
     check_time(expires_at_ms)
     if not 0 <= flags <= TOMBSTONE or not 0 <= kind <= 255:
-        raise InvalidRequest(f"flags must be 0 to {TOMBSTONE} and kind 0 to 255")
+        raise InvalidRequest(f"value flags or kind out of range: flags={flags}, kind={kind}")
     if len(metadata) > 65535 or len(payload) > 2**32 - 1:
         raise InvalidRequest("metadata or payload is too long")
 
@@ -209,14 +209,14 @@ def decode(data: Buffer) -> tuple[list[tuple[int, int]], list[Value]]:
     try:
         version, zero, entry_count, value_count = HEADER.unpack_from(raw)
         if version != 1 or zero != 0 or entry_count == 0:
-            raise CorruptRecord("not a version set: its header has an unknown format")
+            raise CorruptRecord("invalid version set: unknown header format")
         at = HEADER.size
         entries = [ENTRY.unpack_from(raw, at + i * ENTRY.size) for i in range(entry_count)]
         at += entry_count * ENTRY.size
         heads = [HEAD.unpack_from(raw, at + i * HEAD.size) for i in range(value_count)]
         at += value_count * HEAD.size
     except struct.error:
-        raise CorruptRecord("not a version set: its length differs from what it declares") from None
+        raise CorruptRecord("invalid version set: length does not match the header") from None
     values = []
     for actor, timestamp, expires_at_ms, payload_length, metadata_length, flags, kind in heads:
         metadata = raw[at : at + metadata_length]
@@ -225,9 +225,9 @@ def decode(data: Buffer) -> tuple[list[tuple[int, int]], list[Value]]:
         at += payload_length
         values.append(Value(actor, timestamp, flags, kind, expires_at_ms, metadata, payload))
     if at != len(raw):
-        raise CorruptRecord("not a version set: its length differs from what it declares")
+        raise CorruptRecord("invalid version set: length does not match the header")
     if rule := broken_rule(entries, values):
-        raise CorruptRecord(f"not a version set: {rule}")
+        raise CorruptRecord(f"invalid version set: {rule}")
     return entries, values
 
 
@@ -285,9 +285,7 @@ def event(
     entries, values = decode(current)
     covered = [] if covers is None else checked_entries(covers)
     if any(timestamp <= known for _, known in [*entries, *covered]) or timestamp == 0:
-        raise InvalidRequest(
-            "the timestamp of a write must be greater than every timestamp in its version set and context"
-        )
+        raise InvalidRequest("stale write timestamp: not newer than the version set and context")
     kept = [] if covers is None else uncovered(values, covered)
     entries = union(union(entries, covered), [(actor, timestamp)])
     if len(kept) + 1 > SIBLINGS_MAX:
@@ -519,7 +517,7 @@ def fingerprint(digest: Buffer, data: Buffer) -> int:
     """
     raw = bytes(digest)
     if len(raw) < 16:
-        raise ValueError(f"digest has {len(raw)} bytes, but 16 are needed")
+        raise ValueError(f"digest is too short: expected 16 bytes, got {len(raw)}")
     _, values = decode(data)
     if not values:
         return 0
@@ -553,14 +551,14 @@ def hidden_elements(
     """
     count = len(bytes(digests)) // 16
     if not len(bytes(name_lengths)) == len(bytes(set_lengths)) == 4 * count:
-        raise ValueError("the lengths do not match the number of records")
+        raise ValueError("length arrays do not match the number of records")
     hidden, prints = [], b""
     lengths = zip(
         *(struct.unpack(f"<{count}I", column) for column in (name_lengths, set_lengths)), strict=True
     )
     for i, (name_bytes, set_bytes) in enumerate(lengths):
         if name_bytes > len(names) or set_bytes > len(sets):
-            raise ValueError("the lengths reach beyond the records")
+            raise ValueError("declared record lengths exceed the buffer size")
         name, names, stored, sets = names[:name_bytes], names[name_bytes:], sets[:set_bytes], sets[set_bytes:]
         if stored and name != key and name.startswith(key) and timestamp_max(stored) <= cleared_at:
             hidden.append(bytes(digests)[16 * i : 16 * i + 16])
@@ -584,6 +582,6 @@ def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> 
     prints = bytearray()
     for i in range(count):
         if not 0 <= at[i] <= at[i + 1] <= len(sets):
-            raise ValueError("offsets must ascend and lie within data")
+            raise ValueError("offsets are unsorted or out of bounds")
         prints += fingerprint(names[16 * i : 16 * i + 16], sets[at[i] : at[i + 1]]).to_bytes(8, "little")
     return prints
