@@ -266,7 +266,7 @@ PARSERS = {
         (ProtocolError,),
     ),
     "layout": Parser(lambda: [layout()], read_layout, (ProtocolError,)),
-    "context": Parser(lambda: [context(), context(hint=5, cleared_at=6)], read_context, (InvalidRequest,)),
+    "context": Parser(lambda: [context(), context(hint=5, floor=6)], read_context, (InvalidRequest,)),
     "version sets": Parser(sets, read_set, (SadikError,)),
     "vector clock": Parser(
         lambda: [VectorClock({"a": 1, "b": 1 << 40}).encode()],

@@ -91,9 +91,9 @@ class Form(NamedTuple):
 
 
 def encode_context(
-    entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, cleared_at: int = 0
+    entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, floor: int = 0
 ) -> bytes:
-    """Encode a context as text; ``b""`` if there are no entries and no ``cleared_at``.
+    """Encode a context as text; ``b""`` if there are no entries and no ``floor``.
 
     Only the ENTRIES_MAX newest entries are kept. A context that covers less may cause a sibling, but never
     loses a value. So no read fails because its context is too large.
@@ -103,11 +103,11 @@ def encode_context(
         digest: The digest of bucket and key, 16 bytes.
         key: From ``context_key``.
         hint: The replica that coordinated the read, 0 <= hint < 2**64.
-        cleared_at: The bucket's flush timestamp or purge cutoff, uint64.
+        floor: The bucket's flush timestamp or purge cutoff, uint64.
     """
-    if not (entries or cleared_at):
+    if not (entries or floor):
         several(entries, "entries")
-    return seal_context(entries, bytes(digest), bytes(key), hint, cleared_at)
+    return seal_context(entries, bytes(digest), bytes(key), hint, floor)
 
 
 def seal_context(

@@ -37,7 +37,7 @@ def test_bytes_are_pinned() -> None:
         encode_context(ENTRIES, DIGEST, KEY, hint=9)
         == b"AQEJAAAAAAAAAAcAAAAAAAAAAwAAAAAAAAD__________wAAAAAAAACAmelyuRve9BY"
     )
-    assert encode_context([(7, 3)], DIGEST, KEY, hint=9, cleared_at=5) == (
+    assert encode_context([(7, 3)], DIGEST, KEY, hint=9, floor=5) == (
         b"AQMJAAAAAAAAAAUAAAAAAAAABwAAAAAAAAADAAAAAAAAADemGuM3cUCM"
     )
     assert ENTRIES_MAX == versions.ENTRIES_MAX
@@ -53,7 +53,7 @@ def test_decode_inverts_encode(
     entries: list[tuple[int, int]], digest: bytes, hint: int | None, cleared_at: int
 ) -> None:
     """As bytes (RESP) and as text (HTTP), with or without hint and floor."""
-    text = encode_context(entries, digest, KEY, hint=hint, cleared_at=cleared_at)
+    text = encode_context(entries, digest, KEY, hint=hint, floor=cleared_at)
     assert decode_context(text, digest, KEY) == entries
     assert decode_hint(text) == hint
     assert decode_context(text.decode(), digest, KEY) == entries
@@ -69,7 +69,7 @@ def test_no_history_is_the_empty_text() -> None:
 
 def test_what_is_flushed_is_told_and_not_covered() -> None:
     """Whoever has seen it learns why it is gone; a write that hands this back replaces nothing."""
-    text = encode_context([], DIGEST, KEY, cleared_at=5)
+    text = encode_context([], DIGEST, KEY, floor=5)
     assert text
     assert decode_context(text, DIGEST, KEY) == []
 
@@ -85,7 +85,7 @@ def test_context_of_another_key_or_cluster_is_refused() -> None:
 def test_every_flipped_bit_and_every_truncation_is_refused() -> None:
     """The check covers all bytes, its own included, and text has one spelling."""
     for hint, cleared_at in ((None, 0), (5, 0), (None, 6), (5, 6)):
-        text = encode_context(ENTRIES, DIGEST, KEY, hint=hint, cleared_at=cleared_at)
+        text = encode_context(ENTRIES, DIGEST, KEY, hint=hint, floor=cleared_at)
         for length in range(1, len(text)):
             with pytest.raises(InvalidContext):
                 decode_context(text[:length], DIGEST, KEY)
@@ -144,7 +144,7 @@ def test_forged_context_still_has_to_be_a_history(body: bytes) -> None:
 def test_size_is_bounded_and_a_read_never_fails_for_it() -> None:
     """Beyond the limit a context covers less, which is safe, instead of growing or failing."""
     many = [(actor, 1000 - actor) for actor in range(1, 200)]
-    text = encode_context(many, DIGEST, KEY, hint=1, cleared_at=1)
+    text = encode_context(many, DIGEST, KEY, hint=1, floor=1)
     assert len(text) == TEXT_BYTES_MAX
     assert decode_context(text, DIGEST, KEY) == many[:ENTRIES_MAX]
     with pytest.raises(InvalidContext, match="longer"):

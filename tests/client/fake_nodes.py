@@ -197,7 +197,7 @@ def context_of(
 ) -> bytes:
     """As a node makes it."""
     return encode_context(
-        entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, cleared_at=cleared_at
+        entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, floor=cleared_at
     )
 
 

@@ -22,7 +22,7 @@ CATCHES = {
     "NeverRemoves": (Rule.WRITE, "test_removed_key_is_absent_and_can_come_back"),
     "OneByOne": (Rule.ATOMIC, "test_write_that_the_disk_refuses_counts_whole_or_not_at_all"),
     "CommitsAtClose": (Rule.SURVIVES, "test_death_of_the_process_loses_nothing_that_was_handed_over"),
-    "FlushesByConnection": (Rule.FLUSH, "test_sync_runs_on_another_thread_while_writes_continue"),
+    "FlushesByConnection": (Rule.FLUSH, "test_sync_runs_on_another_thread_while_writes_go_on"),
     "BesideItsDirectory": (Rule.CONNECT, "test_all_data_lies_in_the_engines_directory"),
     "HidesAMethod": (Rule.INHERITED, "test_engine_leaves_the_names_of_its_base_class_alone"),
 }

@@ -163,7 +163,7 @@ class Garbling(Unbounded):
 )
 def test_suite_catches_a_wrong_transport(tmp_path, wrong, rule, claim):
     suite = TransportSuite()
-    suite.name, suite.timeout_s = "wrong", 1.0
+    suite.name, suite.patience_s = "wrong", 1.0
     point = f"tests.testing.test_transport_suite:{wrong.__name__}"
     with installed(tmp_path, {"sadik.transports": {"wrong": point}}), tempfile.TemporaryDirectory() as short:
         address = Address.parse_peer(f"wrong://{short}/s" if wrong.has_paths else "wrong://127.0.0.1:0")

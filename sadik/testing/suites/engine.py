@@ -684,7 +684,7 @@ class EngineSuite:
         assert engine.durable_ticket >= second
 
     @checks(Rule.INHERITED)
-    def test_failed_sync_refuses_writes_until_a_reopen_and_reads_continue(self, reopen: Opener) -> None:
+    def test_failed_sync_refuses_writes_until_a_reopen_and_reads_go_on(self, reopen: Opener) -> None:
         """After a failed sync the content of the disk is unknown, so a retry would prove nothing."""
         engine = reopen()
         ticket = engine.put(digest(1), b"n", b"v")
@@ -812,7 +812,7 @@ class EngineSuite:
     # Threads and directories.
 
     @checks(Rule.FLUSH)
-    def test_sync_runs_on_another_thread_while_writes_continue(self, engine: Engine) -> None:
+    def test_sync_runs_on_another_thread_while_writes_go_on(self, engine: Engine) -> None:
         with ThreadPoolExecutor(1) as thread:
             for turn in range(10):
                 ticket = engine.put(digest(turn), b"n", b"v")

@@ -112,11 +112,11 @@ class TransportSuite:
 
     Attributes:
         name: The name of the entry point.
-        timeout_s: The timeout of each wait in a test.
+        patience_s: The timeout of each wait in a test.
     """
 
     name: ClassVar[str]
-    timeout_s: ClassVar[float] = 30.0
+    patience_s: ClassVar[float] = 30.0
 
     @pytest.fixture
     def free(self) -> Iterator[Callable[[], Address]]:
@@ -130,7 +130,7 @@ class TransportSuite:
 
     async def until(self, condition: Callable[[], object], what: str) -> None:
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.timeout_s
+        deadline = loop.time() + self.patience_s
         while not condition():
             assert loop.time() < deadline, f"timed out waiting until {what}"
             await asyncio.sleep(0.002)
@@ -150,7 +150,7 @@ class TransportSuite:
             server.close()
             for end in ends:
                 end.stream.abort()
-            await asyncio.wait_for(server.wait_closed(), self.timeout_s)
+            await asyncio.wait_for(server.wait_closed(), self.patience_s)
 
     @asynccontextmanager
     async def connected(self, address: Address, accepted: list[End]) -> AsyncIterator[tuple[End, End]]:
@@ -158,7 +158,7 @@ class TransportSuite:
         ends: list[End] = []
         count = len(accepted)
         await asyncio.wait_for(
-            transport_named(self.name)().connect(address, lambda: End(ends)), self.timeout_s
+            transport_named(self.name)().connect(address, lambda: End(ends)), self.patience_s
         )
         try:
             await self.until(lambda: ends and len(accepted) > count, "both protocols are connected")
@@ -272,7 +272,7 @@ class TransportSuite:
             pass
         with pytest.raises(OSError):  # noqa: PT011
             await asyncio.wait_for(
-                transport_named(self.name)().connect(address, asyncio.Protocol), self.timeout_s
+                transport_named(self.name)().connect(address, asyncio.Protocol), self.patience_s
             )
         async with self.pair(address):
             pass
@@ -317,7 +317,7 @@ class TransportSuite:
                 lambda: links.is_up(NodeId("b")) and links.is_up(NodeId("b"), BULK), "b is linked"
             )
             payload = shake_128().digest(1 << 20)
-            reply = await peers.call(NodeId("b"), Kind.GOSSIP, payload, timeout_ms=int(1000 * self.timeout_s))
+            reply = await peers.call(NodeId("b"), Kind.GOSSIP, payload, timeout_ms=int(1000 * self.patience_s))
             assert (reply == b"a" + payload) is True
             await self.until(lambda: nodes["c"][0].port_statistics().refused, "c refuses the other secret")
             assert not links.is_up(NodeId("c"))
