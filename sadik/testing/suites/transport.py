@@ -317,7 +317,9 @@ class TransportSuite:
                 lambda: links.is_up(NodeId("b")) and links.is_up(NodeId("b"), BULK), "b is linked"
             )
             payload = shake_128().digest(1 << 20)
-            reply = await peers.call(NodeId("b"), Kind.GOSSIP, payload, timeout_ms=int(1000 * self.patience_s))
+            reply = await peers.call(
+                NodeId("b"), Kind.GOSSIP, payload, timeout_ms=int(1000 * self.patience_s)
+            )
             assert (reply == b"a" + payload) is True
             await self.until(lambda: nodes["c"][0].port_statistics().refused, "c refuses the other secret")
             assert not links.is_up(NodeId("c"))
