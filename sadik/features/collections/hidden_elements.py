@@ -48,7 +48,8 @@ class _ClearedKey:
     """A queued key that may be hiding elements.
 
     Attributes:
-        since_ms: It hid none of them before this time.
+        since_ms: A Unix time at or before the delete or expiry that hid them. A purge proof for an earlier
+            time need not wait for this key (``has_cleared``).
         after: The digest of the last element that was read; empty before the first page.
         cleared_at: The key's clear timestamp when the first page was read.
         again_ms: If the key was queued again after the first page, the ``since_ms`` of a second pass.
@@ -93,6 +94,7 @@ class HiddenElements:
     def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
         """Queue a key for the removal of its hidden elements. ``_ClearedKey`` explains the times."""
         if not _may_hold_elements(self._store, bucket):
+            # There is nothing to remove, but the collection cache may still hold the empty collection.
             self._store.observer.forget_empty(key.digest)
             return
         # A pass that has begun may have skipped elements that are hidden now, so the key needs a second one.
@@ -123,12 +125,12 @@ class HiddenElements:
         count, size = _STEP_ELEMENTS, _PAGE_BYTES
         # Reread the keys' records for each page, because a later expiry may have arrived.
         waiting = list(islice(self._keys.items(), _PAGE_COLLECTIONS))
-        heads = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
-        for (digest, queued), head in zip(waiting, heads, strict=False):
+        key_sets = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
+        for (digest, queued), key_set in zip(waiting, key_sets, strict=False):
             if count <= 0 or size <= 0:
                 break
             bucket = self._store.buckets.of(queued.name)
-            stored, at_ms = head or b"", now_ms
+            stored, at_ms = key_set or b"", now_ms
             if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
                 # Evaluate the key as of its confirmation, so that an unconfirmed expiry removes nothing.
                 at_ms = min(now_ms, queued.confirmed_ms)
@@ -150,7 +152,8 @@ class HiddenElements:
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_strong:
                 cleared_at = self._revive_if_newer(digest, queued, stored, cleared_at, page, at_ms)
-            # Items 1 to 5 of a page are its columns of digests, lengths, names and version sets.
+            # ``page[1:6]`` is the columns ``digests``, ``name_lengths``, ``value_lengths``, ``names`` and
+            # ``values``.
             digests, fingerprints = versions.hidden_elements(*page[1:6], queued.name, cleared_at)
             if digests and bucket.is_strong:
                 self._to_leaders(
@@ -186,7 +189,10 @@ class HiddenElements:
             return cleared_at
         has_expired = is_expired(stored, flushed_at, now_ms)
         if has_expired and not is_expired(stored, flushed_at, queued.confirmed_ms or -1):
-            # Do not revive yet: the head would end the older elements on a replica that knows a later expiry.
+            # The expiry had not passed when the other replicas confirmed the key, or they were never asked
+            # (-1 is before any expiry). Suppose that the key expires here at second 10, but an EXPIRE that
+            # this node has missed extends it, and SADD follows at second 20. Reviving the key would write a
+            # head that clears it up to second 10, and all replicas would lose the older elements.
             return cleared_at
         # A node with a fast clock may have written an element before the expiry, with a timestamp after it.
         # So after an expiry, only an element beyond the clock skew revives the key, and the others go.
@@ -196,9 +202,9 @@ class HiddenElements:
             return cleared_at
         return last
 
-    def _cleared_at_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
-        """Return the timestamp up to which a key hides elements; 0 if none is left to remove."""
-        kind, _, cleared_at = typed.glance(head, bucket.flushed_at, now_ms, False)[:3]
+    def _cleared_at_of(self, digest: bytes, stored: bytes, bucket: Bucket, now_ms: int) -> int:
+        """Return the timestamp up to which a key's version set hides elements; 0 if none is left."""
+        kind, _, cleared_at = typed.glance(stored, bucket.flushed_at, now_ms, False)[:3]
         # What only a flush hides is left to the full scan. A live collection (``kind``) needs no second pass
         # for a clear timestamp that an earlier one has applied.
         return (
@@ -214,6 +220,7 @@ class HiddenElements:
             queued.after = after
             self._keys[digest] = queued
             return
+        # The pass is over. The collection cache drops the collection, unless it still has elements.
         self._store.observer.forget_empty(digest)
         if queued.after:
             # The pass took several pages. Remember the first page's clear timestamp, because a later and
@@ -228,6 +235,11 @@ class CollectionSweeper(TombstoneSweeper):
 
     It also remembers when a long-lived collection was last used, which its purged tombstones no longer show.
     ``collector.py`` keeps the head of an empty collection while it is in use.
+
+    It uses three fields of ``TombstoneSweeper``. A purge proof raises ``_requested_ms`` to have all keys
+    checked that were dead at that Unix time. ``_swept_ms`` is the time for which a finished sweep has done
+    so. In the buckets of ``_hiding``, ``_purgeable`` also gets the dead keys that still have elements, even
+    if their tombstones are too young to be purged.
     """
 
     def __init__(self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders) -> None:

@@ -6,8 +6,13 @@ the rules for these terms:
 
 * The *clear timestamp* (``cleared_at``) of a key hides all its elements up to that timestamp.
 * A *head* is the value that holds the expiry of a collection, a counter or a hash field.
-* A *total* is the sum of one node's increments of a counter, as in a PN-counter.
+* A *total* is the sum of one node's increments of a counter, as in a PN-counter. It covers one
+  *series* of increments, and has an actor of its own.
 * A *dead head* is the tombstone that replaces an expired value of a hash field. It keeps that expiry.
+
+``typed.glance(stored, floor, now_ms, is_element)`` reads a version set as a client would see it at
+``now_ms``, without the values up to the timestamp ``floor``. Its result begins with the kind, the expiry and
+the clear timestamp. Reading at time 0 shows the state in which nothing has expired yet.
 
 Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may be purged.
 """
@@ -24,19 +29,27 @@ from sadik.node.data.field_heads import metadata_of
 from sadik.node.data.pruning import live_totals
 
 _EXPIRY_ACTOR: Final = typed.HASH
-"""The actor whose vector clock entry holds an expired counter's expiry.
+"""A made-up actor, whose vector clock entry holds the expiry of a counter in a hash field.
 
-The entry keeps the dead head until a purge proof has passed that time.
+It writes no value, and its number means nothing, except that all nodes use the same one. A field is purged
+only when all its entries are below ``tombstone_horizon``, so this entry keeps the dead head until a purge
+proof has passed the expiry. Suppose that HEXPIRE at second 20 sets the expiry to second 50. The dead head
+has the timestamp 20, but must also hide a total that another node began at second 40. A proof for second 30
+does not cover that total.
 """
 
 
 def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
-    """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry."""
+    """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry.
+
+    This is for keys, and stays True after a tombstone has replaced the value. ``has_expired`` is for fields.
+    """
     # Compare the clear timestamp (item 2 of ``glance``) now with that at time 0, when nothing had expired.
     if typed.glance(stored, flushed_at, now_ms, False)[2] > typed.glance(stored, flushed_at, 0, False)[2]:
         return True
-    # A head whose timestamp is after its own expiry leaves a tombstone with that clear timestamp at any time,
-    # so the comparison above misses it.
+    # The comparison misses one case. Suppose that a head has the timestamp 12, from a fast clock, and the
+    # expiry 10. Its tombstone (of the kind EXPIRED) keeps both, and clears the key up to 12 even at time 0.
+    # So look for such a tombstone, if the earliest expiry in the set has passed.
     return 0 <= versions.next_expiry(stored, -1) <= now_ms and any(
         value.kind == typed.EXPIRED for value in versions.decode(stored)[1]
     )
@@ -94,7 +107,7 @@ def prune_element(
 
 
 def has_expired(stored: bytes, now_ms: int) -> bool:
-    """Return True if a field has expired, and still has its value."""
+    """Return True if a hash field has expired, and no dead head has replaced its value yet."""
     # Item 1 of ``glance`` is the expiry, which is read at time 0, before it hides the value.
     return 0 <= typed.glance(stored, 0, 0, True)[1] <= now_ms
 
@@ -110,6 +123,8 @@ def expired_field(
     """A shortcut of ``prune_field`` for a field whose only value has expired; None for any other element."""
     if len(values) != 1 or values[0].stamp <= flushed_at or not has_expired(stored, now_ms):
         return None
+    # ``_dead_head`` uses its ``cleared_at`` only to test whether the expiry has passed. It has, so the
+    # current time, as a timestamp, serves as well as the field's clear timestamp.
     return versions.encode(entries, [_dead_head(values[0], now_ms << 16)])
 
 
@@ -123,10 +138,19 @@ def prune_field(
     tombstone_horizon: int,
     entry_horizon: int,
 ) -> bytes:
-    """Prune the version set of a field with an expiry. Dead heads replace the expired values."""
+    """Prune the version set of a field with an expiry. Dead heads replace the expired values.
+
+    This runs on the local copy alone, which may have missed a later HEXPIRE or HPERSIST. So it creates no new
+    dot, and a merge with that later head gives the same result as without the pruning.
+
+    Args:
+        cleared_at: The clear timestamp of the hash's key.
+    """
     if versions.timestamp_max(stored) <= cleared_at:
         return b""
-    # All values that this field has ever had have expired, so no tombstone is needed to hide one.
+    # ``all_gone_at`` is positive only if each write to the field had an expiry, and replaced nothing that
+    # expires later (``versions.ephemeral``). Any older value on another replica has then expired too, so no
+    # tombstone is needed to hide it. This shortcut is taken only for a field with a single writer.
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""
     # From here on, ``cleared_at`` is the field's own clear timestamp, which includes a passed expiry.
@@ -134,15 +158,22 @@ def prune_field(
     if has_value or (has_total and expires_at_ms >= 0):
         # The field has not expired, so only old vector clock entries are garbage.
         return versions.forget(stored, entry_horizon)
+    # The field shows no value, because it has expired or was deleted. If ``has_total``, it is a counter
+    # without an expiry, such as one that HINCRBY has begun after the expiry.
     clock, kept = dict(entries), []
     for value in values:
         if value.kind != typed.TOTAL:
+            # Tombstones stay as they are. So does a value without an expiry beside a live counter, such as
+            # the head that HPERSIST has written. Any other value has expired, or has lost to a newer one.
             is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
             kept.append(value if is_kept else _dead_head(value, cleared_at))
         elif series_start(value) > cleared_at:
             kept.append(value)
         else:
-            # Drop the vector clock entry, so that a replica that knows a later expiry can restore the total.
+            # The total is hidden. Its entry goes too, or a merge would treat the total as deleted. Suppose
+            # that a counter is 5 and expires here, while another replica has received HPERSIST. That head
+            # does not repeat the 5, so the total must come back from there. This resurrects nothing: without
+            # such a head, the dead head hides a returning total again, and the entry covers no other series.
             clock.pop(value.actor, None)
             clock[_EXPIRY_ACTOR] = max(cleared_at, clock.get(_EXPIRY_ACTOR, 0))
     # Only tombstones are left, and they are old enough to be purged.
@@ -152,10 +183,18 @@ def prune_field(
 
 
 def _dead_head(value: versions.Value, cleared_at: int) -> versions.Value:
-    """The tombstone that replaces a value which has expired, or has lost to an expired one."""
+    """The tombstone that replaces a value which has expired, or has lost to an expired one.
+
+    It keeps the value's dot, and its metadata has what readers need to rank it as they ranked the value.
+    """
+    # Record the expiry only if it has passed, because readers hide all that began before a dead head's
+    # expiry. Suppose that a value which expires at 90 has lost to one that expired at 50. Recording 90 would
+    # hide a counter begun at 60. A value that has merely lost therefore records 0.
     # Shifting milliseconds left by 16 bits gives a hybrid timestamp.
     expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= cleared_at else 0
-    # A head's metadata holds a timestamp, its reach (``kernels/reference/typed.py``). Use the greatest
-    # one, so that no tombstone removes an ordinary value that it has not seen.
+    # Readers ignore a head if its set has a tombstone above the head's *reach* (``field_heads.py``). A head
+    # keeps its own reach. An ordinary value survives every concurrent HDEL (add-wins), so it gets the
+    # greatest one. Otherwise such an HDEL would disable the dead head, and an older concurrent value that had
+    # lost to the expired one would be shown again.
     metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

@@ -1,9 +1,9 @@
 """This node's role in each partition of one strongly consistent bucket, driven by ``service.py``.
 
-A role is a ``Term`` (leader), a ``Following`` (follower), an ``Election`` (candidate) or None (vacant). A
-vacant replica waits for its turn (``election_schedule.py``) and becomes a candidate. A candidate that wins
-becomes the leader. A ``Join`` makes a replica a follower, and a promise to a higher ballot ends any role.
-``voting.py`` defines ballots, positions and voters.
+A role is a ``Term`` (leader), a ``Following`` (follower), an ``Election`` (candidate) or None (vacant).
+``voting.py`` lists the transitions, and defines ballots, positions, voters and the conditions of a copy.
+A *cursor* is a mutable position that the partitions of one term share (``hard_state.py``). A term that
+*retires* takes no new requests, and closes once those in flight are confirmed. Closing it at once fails them.
 
 The choice of leader only balances the load, and correctness does not depend on it. A leader hands a partition
 over to the preferred replica once that replica has all records.
@@ -80,11 +80,9 @@ class StrongBucket:
     Attributes:
         run: A random id, new with each start of the node, which makes its ballots unique.
         assigned: By partition, the replicas in the newest layout, with the preferred leader first.
-        leader_order: ``assigned`` as the view's node numbers.
-        order_id: The bytes of ``leader_order``, as a cache key for tables.
+        leader_order, order_id: ``assigned`` as the view's node numbers, and its bytes as a cache key.
         roles: By partition, this node's role.
-        terms: The terms that are not closed.
-        elections: The elections in progress.
+        terms, elections: The terms that are not closed, and the elections in progress.
         degraded: The nodes that should not lead any partition, because they are slow or unhealthy.
         has_resigned: This node is shutting down, and no longer leads partitions.
         due_ns: The bucket needs no tick before this time.
@@ -180,9 +178,8 @@ class StrongBucket:
     def routes(self, *, is_forwarded: bool = False) -> list[PartitionRoute]:
         """Return the route of each partition. The list stays the same object until a route changes.
 
-        Args:
-            is_forwarded: Another node forwarded the request. It is forwarded again only to a leader that this
-                node follows, which prevents forwarding loops.
+        If another node has forwarded the request (``is_forwarded``), it is forwarded again only to a leader
+        that this node follows, which prevents forwarding loops.
         """
         self._routes_were_read = True
         return self._routes.current(is_forwarded)
@@ -233,10 +230,12 @@ class StrongBucket:
             targets = targets.also or targets
         properties = self.hard_state.bucket.properties
         is_away = [view.site_names[site] != properties.home for site in view.sites]
-        # With several sites and no home site, keep the layout's order, so that each site leads a share.
+        # With `shares_leaders`, partitions with the same replicas prefer one leader, and so share a term.
+        # With several sites and no home site, keep the layout's order instead, so that each site leads some.
+        # A bucket with `together` has nothing to share, because all its keys are in one partition.
         shares_leaders = (len(view.site_names) == 1 or not all(is_away)) and not properties.together
         replicas = view.nodes, targets.primaries.tobytes(), shares_leaders, is_away
-        if replicas != self._replicas:
+        if replicas != self._replicas:  # Most new views change only which nodes are up.
             self._replicas = replicas
             rows = list(map(tuple, targets.primaries.tolist()))
             rows = with_common_leaders(rows, view.nodes, self.name) if shares_leaders else rows
@@ -345,6 +344,7 @@ class StrongBucket:
     def mark_unverified(self, partition: int) -> None:
         """Mark a partition with an unreadable record as ``UNVERIFIED``, so that another copy replaces it.
 
+        Conditions rank INCOMPLETE < UNVERIFIED < MIXED < INTACT, so only the last two are downgraded.
         A salvaged term continues, because its copy is already the best one that is left.
         """
         role = self.roles[partition]
@@ -516,8 +516,8 @@ class StrongBucket:
     def _merge_terms(self) -> bool:
         """Retire terms with the same replicas once all are complete, so that one election merges them.
 
-        Each term costs its own messages. Such terms result from a divided term, or from partitions that came
-        back from several leaders. Returns whether any are still waiting to be merged.
+        Each term costs its own messages. Such terms result when a leader splits a term for a slow state
+        transfer, or gets partitions back from several leaders. Returns whether any still wait to be merged.
         """
         groups: dict[object, list[Term]] = {}
         for term in self.terms:
@@ -525,6 +525,8 @@ class StrongBucket:
                 term
             )
         parts = [term for terms in groups.values() if len(terms) > 1 for term in terms]
+        # A term is complete once each connected replica has all its records. Merging earlier could make the
+        # finished partitions wait for a transfer again. A running election may still add another such term.
         if self.elections or not all(term.is_complete() for term in parts):
             return bool(parts)
         for term in parts:
@@ -583,10 +585,9 @@ class StrongBucket:
                 self._counts.failed_elections += election.ballot is not None
         announce_no_leader(self, not_won)
 
-    # Cleanup after rebalancing.
-
     def _start_cleanup(self) -> bool:
         """Start removing copies that this node no longer needs. Returns False if none is removable now."""
+        # During rebalancing (not `_is_settled`), a node outside `assigned` may still be needed as a replica.
         spare = spare_copies(self) if self._is_settled else []
         if spare and (self._cleanup is None or self._cleanup.done()):
             self._cleanup = asyncio.get_running_loop().create_task(remove_spare_copies(self, spare))

@@ -38,7 +38,11 @@ class Following:
         self._session = session.listen(self._on_message)
         self._on_end = on_end
         self._round = join.round
+        # A cursor is a mutable position that partitions share, so that one write advances them all. A
+        # partition gets the new one only when it has the leader's records. Until then it keeps its old one,
+        # or it would claim writes that it lacks in an election. The first partition names the stored cursor.
         cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
+        # Many partitions share an old cursor, so build each position only once.
         positions = {
             shared: shared.position
             for shared in {hard_state.cursors[partition] for partition in self.partitions}
@@ -47,7 +51,9 @@ class Following:
         same: list[int] = []
         differing: list[int] = []
         # This replica may be at a position of the leader's predecessor (``base``), or of this term if it has
-        # followed before.
+        # followed before. Suppose that the leader took over at timestamp 100, and the partition last changed
+        # at 40. A copy at 70 under the predecessor's ballot is the same. One at 30 lacks that change, and one
+        # at 110 may have writes that the leader never received.
         for partition, base, changed in join.origins:
             own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
@@ -80,6 +86,8 @@ class Following:
     def _compare(self) -> None:
         """Request the next page of the state transfer, unless all partitions are copied."""
         name, uncopied = self._hard_state.bucket.name, list(self._receiver.uncopied)
+        # The empty list is ``Compare.positions``. Only a candidate needs its source to stay at one position.
+        # A follower gets the leader's changes during the transfer in its rounds.
         if uncopied and not self._session.send(
             Compare(name, self._receiver.next_request(), [], uncopied=uncopied)
         ):
@@ -107,10 +115,14 @@ class Following:
         packets: list[bytes] = []
         for entry in message.entries:
             packet, removed = entry.packet, entry.removed
+            # A partition that is not copied yet must keep exactly the records of its old position. So its
+            # changes are buffered with the transfer, or dropped if a later page will bring them.
             if self._receiver.uncopied:
                 packet, removed = self._receiver.filter_entry(packet, removed)
             packets += [packet] if packet else []
-            # Store entries in one write, unless a later one might write a record that this one removes.
+            # Consecutive entries are stored in one write, which takes only its last entry's removals and
+            # voters. So an entry with either ends the write. Removals could not be collected anyway: if this
+            # entry removes a key and the next one sets it again, one write would lose their order.
             if removed or entry.voters is not None or entry is message.entries[-1]:
                 hard_state.append(
                     self._cursor, entry.stamp, hard_state.batch_of(*packets), removed, entry.voters

@@ -46,8 +46,9 @@ class ConversionPhase(IntEnum):
     """The progress of a conversion (``features/conversions/driver.py``).
 
     With a copy, the phases are COPYING, PAUSED, PREPARED, SWITCHED and OVER. Without one, they are PAUSED,
-    PREPARED, FILLING and OVER. A cancellation jumps to OVER. Phases only rise, and the code compares their
-    numbers: a phase above PREPARED means that the outcome is final.
+    PREPARED, FILLING and OVER. A cancellation jumps to OVER, or to FILLING while the keys are in a spare
+    bucket (``Conversion.cancelled``). Phases only rise, and the code compares their numbers: a phase above
+    PREPARED means that the outcome is final.
     """
 
     COPYING = 0
@@ -104,8 +105,8 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         stamp: The timestamp that identifies the conversion.
         takeovers: How often the driver has been replaced.
         driver: The node that coordinates the conversion.
-        has_spare: An older Sadik version has copied the keys into a spare bucket. That version empties the
-            original bucket in the phase FILLING.
+        has_spare: An older Sadik version has copied the keys into a spare bucket, and this is its conversion
+            or the one that completes it (``are_keys_in_spare``).
         target: The new properties, as JSON. Empty if the bucket is being removed.
         generation: The generation of the staged copy. It is 0 if no keys are copied, because the bucket is
             empty or is being removed.
@@ -132,9 +133,14 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
     @property
     def are_keys_in_spare(self) -> bool:
-        """Whether an older version's conversion has left the bucket's keys only in the spare bucket."""
-        # The older version left the keys there in FILLING. This version then copies them back with a new
-        # conversion that has a staged copy, and they stay in the spare bucket until its switch.
+        """Whether an older version's conversion has left the bucket's keys only in the spare bucket.
+
+        That version copies the keys to the spare bucket, empties the original in FILLING, and copies them
+        back. If it was interrupted in FILLING, only the spare has all keys. After an upgrade, the driver then
+        begins a second conversion with ``has_spare``, which builds its staged copy from the spare. So this is
+        True in FILLING, and in the second conversion until its switch (``is_refilled``). A removal has no
+        ``target``, and no keys to keep.
+        """
         is_refilled = bool(self.generation) and self.phase < ConversionPhase.FILLING
         return self.has_spare and bool(self.target) and (is_refilled or self.phase == ConversionPhase.FILLING)
 
@@ -161,7 +167,11 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
 
     def cancelled(self) -> Conversion:
-        """Return the state after a cancellation. Keys in a spare bucket must still be copied back."""
+        """Return the state after a cancellation.
+
+        While the keys are in the spare bucket, OVER would let clients use the emptied original. FILLING keeps
+        them waiting, and makes the driver begin the copy again.
+        """
         phase = ConversionPhase.FILLING if self.are_keys_in_spare else ConversionPhase.OVER
         return msgspec.structs.replace(self, phase=phase)
 
@@ -174,8 +184,10 @@ class StagedCopy(NamedTuple):
     """This node's copy of a bucket under the digests of the next generation, built during a conversion.
 
     Attributes:
-        space: The engine's space for the copy. It stays recorded after the copy has ended, because no lost
-            flush (``lost_flushes.py``) can then have given the bucket this space or a lower one.
+        space: The engine's space for the copy. It stays recorded after the copy has ended, because startup
+            takes records in any higher space for a lost flush (``lost_flushes.py``). Suppose that a bucket in
+            space 5 has a cancelled copy in space 7. Without this number, a restart would move the bucket to
+            that partial copy.
         stamp: The timestamp of its conversion; 0 once the copy has ended.
         is_prepared: The copy is complete, and on disk.
     """
@@ -422,7 +434,8 @@ def check_gossiped(entry: GossipedBucket) -> None:
 
 def stored_metadata(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
-    # Each switch sets `staged.space` (`BucketRegistry.update`), so a generation above 0 is always stored.
+    # A bucket that never had a copy keeps the plain number, which older versions can read. That form has no
+    # generation, but loses none: whenever the generation rises, `BucketRegistry.update` sets `staged.space`.
     space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
     newer_fields = (
         updates,

@@ -37,8 +37,10 @@ Invariants:
 
 - Each request is counted exactly once, because it is removed from ``requests`` first. Later replies are
   ignored.
-- A batch is not released while ``PendingBatch.outstanding`` is above 0. Code that may complete a request
-  synchronously increments it temporarily, to keep the batch alive.
+- ``PendingBatch.outstanding`` counts all that the batch waits for: its entries in ``requests`` and
+  ``misrouted``, and other unfinished work such as sub-batches. The batch is not released while it is above 0.
+- Code that may complete a request synchronously adds 1 for its own duration. Suppose that a hedge goes to two
+  nodes, and the first send fails at once. The count would reach 0, and release the batch before the second.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
 - A write that misses its quorum is not rolled back. Its client learns that it may have been applied.
 
@@ -268,7 +270,8 @@ class QuorumTracker:
                 for span in pending.batch.spans:
                     self.note_write(span.bucket.name)
         # ``replaced`` is the primary for which a fallback stands in, or -1. ``sets`` is not a list of version
-        # sets, but a bit mask of the quorums in which the reply counts.
+        # sets, but a bit mask of the *replica sets* in which the reply counts (``quorum_rule.py``). A
+        # primary's reply counts among all nodes and among the primaries, and a fallback's only in the former.
         for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
             if share_kind == _MISSING:
                 self._missed.store_hints(pending, nodes[number], index)
@@ -350,6 +353,7 @@ class QuorumTracker:
         deferred, pending.deferred = pending.deferred, None
         if deferred is None or not pending.tally.waiting:
             return False
+        # This counts a read once per spare replica, whether that is in another site or a nearby fallback.
         self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
         pending.outstanding += 1
@@ -460,7 +464,8 @@ class QuorumTracker:
         """Copy a coordinator's errors into the batch, and return the packed indices that are now decided.
 
         Operations that were rejected because of a layout change stay undecided, and are retried at the next
-        tick. A sub-batch passes that error on to its parent instead, which retries them.
+        tick. A *sub-batch* is a part of another batch that runs separately, such as that retry
+        (``batches.py``). It passes the error on to its parent instead, which retries them.
         """
         misrouted = refusals.set_forwarded_errors(pending.batch, index, wanted, failures, node)
         if node != self._node:
@@ -476,7 +481,7 @@ class QuorumTracker:
 
         Args:
             is_counted: One byte per operation, which is 0 if the reply does not count for it. None means that
-                it counts for all.
+                it counts for all. This is unrelated to ``PendingBatch.is_counted``, which is about metrics.
         """
         pending = request.pending
         pending.outstanding -= 1
@@ -512,12 +517,14 @@ class QuorumTracker:
         if missed:
             refusals.set_quorum_errors(pending, self.view, runs)
         # Some replica had newer data. If a collection must be recreated first, the runs return here later.
+        # No client sees the reads of an internal batch, such as an update's quorum read, so they are skipped.
         if (
             pending.merged
             and not pending.is_internal
             and not self.differences.recompute_results(pending, runs, self.decide)
         ):
             return
+        # Record the metrics once, when all operations are decided. ``is_counted`` says that this was done.
         if not tally.waiting and not pending.is_counted:
             seconds = (monotonic_ns(self._clock) - pending.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
@@ -533,7 +540,12 @@ class QuorumTracker:
         self.deliver(pending, runs)
 
     def deliver(self, pending: PendingBatch, runs: list[int]) -> None:
-        """Pass the results of some runs to the batch's callback, unless a takeover withholds them."""
+        """Pass the results of some runs to the batch's callback, unless a takeover withholds them.
+
+        ``held_runs`` is a list only if this node was demoted while the batch's updates were in flight. The
+        next coordinator may have updated the same keys, so two clients could get the same result of INCR.
+        ``takeover/conflicts.py`` checks for that, and then delivers the runs.
+        """
         if pending.held_runs is not None:
             pending.held_runs += runs
             return

@@ -7,7 +7,8 @@ message or hint. Proofs run continuously. The connected member with the lowest n
 all connected members, so it needs no election.
 
 **Messages** (``messages.py``). The leader sends each member (``participant.py``) a PROOF call that names a
-step, and repeats it until the member reports the step done.
+step, and repeats it until the member reports the step done. SUSPEND is sent only once, because a member
+finishes it before it replies.
 
 **States.** A series of proofs opens with three steps::
 
@@ -25,9 +26,12 @@ Each proof then has these steps, with these guarantees::
 
 While members are absent, the proof is *partial* (``partial.py``), and has three more steps before RECORD::
 
-    CENSUS    the records that absent members may hold are known, and keep their tombstones
-    DISCARD   no hint for these members has a value that any other tombstone replaces
+    CENSUS    each member has listed its records. Absent members may have them too, so their tombstones stay
+    DISCARD   no hint for an absent member has a value that is deleted by a tombstone which may be purged
     DRAIN     no message has such a value either
+
+Suppose that C is absent, and a key is created after the census and then deleted. C never had the key, so its
+tombstone may go. But a hint for C may still have the value, and would bring it back when C returns.
 
 REPORT does no work. It follows each DRAIN and COMPARE, to read the members' clocks and counters at a moment
 when all of them have finished that step.
@@ -169,15 +173,18 @@ class ProofLeader(BackgroundWorker):
         """Poll all members until each has finished a step, and return their replies.
 
         Args:
-            after: A number for each member. In COMPARE it is the last anti-entropy round that does not
-                count. In CENSUS and RECORD it is a Unix time in ms, and the member must remove all data that
-                was deleted or expired by then.
+            after: A number for each member, whose meaning depends on the step. In COMPARE it is the last
+                anti-entropy round that the member has begun, and it must complete a later one. In CENSUS and
+                RECORD it is a Unix time in ms on the member's clock, and it must remove all data that was
+                deleted or expired by then. The other steps ignore it.
             proof: The proof that DISCARD, RECORD or FORGET is about.
         Raises:
             Unavailable: A member's epoch has changed, or it does not answer.
         """
-        # A partial proof binds only the data directories that have stored it. The members gossip their ids,
-        # so that an older snapshot of one of them is refused, while an absent member may return without it.
+        # Only FORGET carries the ids of the participants' data directories, and only a partial proof uses
+        # them. Normally a directory that lacks a used proof is refused as an old copy. But if A and B purge
+        # while C is absent, C must be able to return without the proof, and an old snapshot of B must not. So
+        # the members store and gossip which directories took part (`members/proof_record.py`).
         directories = [
             reply.directory for reply in self._initial_replies.values() if step == ProofStep.FORGET
         ]

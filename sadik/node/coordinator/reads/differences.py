@@ -103,6 +103,8 @@ class DivergentReads:
             differences = direct_reads.take_first_answers(pending, request.index, differences)
         if not differences:
             return None
+        # An earlier batch may have written a key here, and that write may still be on its way to the replica.
+        # A replica that lacks only this node's writes from this timestamp on needs no repair.
         in_flight_since = self._in_flight_before(pending, in_flight)
         is_counted = merge_differences(
             pending, request.node, request.index, differences, self._store, self._instruments, in_flight_since
@@ -114,9 +116,9 @@ class DivergentReads:
     def _propagate_counter_merges(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> None:
         """Include counter state that an increment has learned from a replica in all later increments.
 
-        The state is merged into the local replica, and into the later batches in flight. That replica may
-        hold the only copy of a failed increment. A later quorum without it would return the same number
-        again.
+        The state is merged into the local replica, and into the later batches in flight. Suppose that a
+        counter is 0, and only replica B has an increment that missed its quorum. The next INCR has B in its
+        quorum, and returns 2. The one after it has C instead, and would return 2 again.
         """
         batch = pending.batch
         read_by_digest = {batch.digest(i): i for i in _increment_reads(pending) if i in pending.merged}
@@ -130,6 +132,8 @@ class DivergentReads:
         for later in list(dropwhile(lambda other: other is not pending, in_flight))[1:]:
             for i in _increment_reads(later):
                 if (source := read_by_digest.get(later.batch.digest(i))) is not None:
+                    # Without an entry in ``merged``, the read's result so far is that of the local replica:
+                    # its version set just after operation ``i``.
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, pending.merged[source])
 
@@ -176,14 +180,17 @@ class DivergentReads:
         items = {batch.digest(i): (batch.digest(i), batch.name(i), pending.merged[i]) for i in keys}
 
         def end(*, is_made: bool) -> None:
-            # ``decide`` recomputes the results from ``merged``. That must include the new collection, or
-            # ``find_deleted_collections`` would report it again.
+            """Finish the recreation, whether or not it has succeeded, and answer the runs."""
+            # ``decide`` recomputes the results from ``merged``, so that must include the new collection, or
+            # the reads would find the key deleted. Each KEY of the collection gets it, even in other runs.
             local_sets = dict(zip(items, store.sets(list(items)), strict=True))
             for i, merged in pending.merged.items():
                 if batch.kinds[i] == columns.KEY:
                     pending.merged[i] = versions.merge(merged, local_sets.get(batch.digest(i)) or b"")
             for i in keys:
-                # The operation after a KEY is its MAKE, which has now run.
+                # The operation after a KEY is its MAKE. ``find_deleted_collections`` looks for one with the
+                # status NOTHING, so either outcome must replace that. After a failure the MAKE may not have
+                # run, and ``refusals.end`` changes OK to FAILED. The elements were written all the same.
                 batch.status[i + 1] = columns.OK
                 if not is_made:
                     text = "the collection was deleted, and could not be recreated; may have been applied"
@@ -204,6 +211,8 @@ class DivergentReads:
         if pending.is_fallback or not repair_local_replica(store, list(items.values())):
             end(is_made=False)
             return
+        # The local replica now has the tombstones, so this time each KEY finds nothing, and its MAKE creates
+        # the collection. The pairs run as a batch of their own, with one run, whose reads no client sees.
         pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
         pairs.link()
         retry = PendingBatch(pairs, [pairs.count], done, self._now_ns(), pending.deadline_ns, pending.options)

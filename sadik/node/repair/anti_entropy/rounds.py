@@ -13,7 +13,7 @@ pushes the version sets that the peer lacks. This module also receives the peers
 * In a *periodic* round the node with the smaller id initiates, so each pair compares once. Between two sites
   only one replica of each site compares a partition. The others get the differences within their site.
 * A *full* round compares all shared partitions with all peers. It runs on request, after hints were lost, and
-  while this node is incomplete.
+  while this node is incomplete. With ``interval_ms=0``, the third case below starts no round by itself.
 
 A node is *incomplete* in three cases:
 
@@ -106,7 +106,8 @@ class AntiEntropy(BackgroundWorker):
     Args:
         push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
             if it is durable there.
-        interval_ms: The mean wait between two rounds. With 0, rounds run only on request and after losses.
+        interval_ms: The mean wait between two rounds. With 0, rounds run only on request, after hints were
+            lost, and while this node is empty or has a gap.
         sync_data: Returns once all current data is on disk.
         copies: Given a space (the engine's label of a bucket), returns that bucket's N. For space 0 it
             returns the N of all buckets.
@@ -379,21 +380,23 @@ class AntiEntropy(BackgroundWorker):
             )
             self._rounds += 1
             # The three results below are independent, and a failed exchange or an unbuilt tree prevents each.
-            # The first needs every node, even one that is down, because it may have the only copy of a lost
-            # write.
+            # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
+            # while B is down, B may have the only copy of a write that A and B had acknowledged.
             if all_peers and partition is None and not self._errors and not self._round.unbuilt:
                 self.full_rounds += 1
-                # If records were dropped again during the round, as by a second drop of the caches, the node
-                # stays empty.
+                # The node stops being empty, unless `note_gap` was called during the round. A second drop of
+                # the caches, for example, removes records that the round has already fetched.
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
                 if gaps == self._gaps:
                     self._gap_buckets.clear()
-            # The second tolerates nodes that are down, which are in `_errors` but are no failures.
+            # 2. This node has all that the live nodes have (`has_caught_up`). Nodes that are down are in
+            # `_errors`, but are no failures.
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_round_with_live_peers = self.rounds_begun
-            # The third lets tombstones be purged, so it tolerates no skipped key: that replica could keep a
-            # deleted value. A new view may have brought a replica that this round has left out.
+            # 3. The round counts for a purge proof, so it must have skipped no key. If a replica has missed a
+            # delete and that key was skipped, its value would return once the tombstone is purged. A new view
+            # may have brought a replica that this round has left out.
             if (
                 has_skipped_no_peer
                 and view is self._view
@@ -522,7 +525,9 @@ class AntiEntropy(BackgroundWorker):
         finally:
             self._throttle.count(self._clock.monotonic_ns() - began_ns)
         if isinstance(request, messages.Same):
-            # The sender will remove its copy of each equal key, so the local copy must be on disk.
+            # `Same` asks whether this node has certain version sets. For each one that it has, the sender
+            # drops its hint, or its copy after a rebalancing. If the local copy were not on disk yet, a power
+            # failure here would then lose both.
             await self._sync_data()
         return reply
 
@@ -558,6 +563,7 @@ def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True
     """
     targets, number = view.targets(n), view.nodes.index(node)
     both = (targets.primaries == view.me).any(axis=1) & (targets.primaries == number).any(axis=1)
+    # Site number 0 is this node's own site.
     if view.sites[number] and not whole:
         both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
     partitions: list[int] = np.flatnonzero(both).tolist()
