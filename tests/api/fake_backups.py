@@ -40,7 +40,7 @@ class FakeRestoring:
     async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         self._fail()
         if packet != b"packet":
-            raise InvalidRequest("invalid packet of version sets")
+            raise InvalidRequest("invalid batch of backup records")
         return {"keys": 1, "live": 1, "hidden": 0, "refused": 0, "reasons": []}
 
 

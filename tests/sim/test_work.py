@@ -117,7 +117,7 @@ def test_an_experiment_varies_the_speed_of_the_processors() -> None:
     free, usual, slow = table.column("mean_ms")
     assert free < usual < slow
     for wrong in (-1, "fast"):
-        with pytest.raises(InvalidRequest, match="invalid work: expected a factor"):
+        with pytest.raises(InvalidRequest, match="invalid `work`: expected a CPU cost factor"):
             Setting(work=wrong)
     with pytest.raises(InvalidRequest, match="costs must not be negative"):
         Costs(byte_us=float("nan"))

@@ -125,7 +125,7 @@ class DataDirectory:
         root, engine = self._root, self._config.storage.engine
         if (self._record or self.found) and not directories.has_identity(self._files, root, engine):
             raise WrongFormat(
-                f"the files of the first process are missing from {root}. Restore them from a backup; or, "
+                f"the data files of process 1 are missing from {root}. Restore them from a backup; or, "
                 f"if other nodes have the data, move {root} away and start with the same --node-id and a "
                 "seed node"
             )

@@ -287,7 +287,7 @@ class RestoreService:
             batch, _, _, _ = packets.decode_sets([packet])
             spans = batch.buckets()
         except (ProtocolError, ValueError) as error:
-            raise InvalidRequest(f"invalid packet of version sets: {error}") from None
+            raise InvalidRequest(f"invalid batch of backup records: {error}") from None
         hash_names(batch, self._store.buckets.placement_rules, self._store.buckets.hasher)
         buckets: ByBucket = {}
         for name, first, stop, _ in spans:

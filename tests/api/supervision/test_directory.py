@@ -110,7 +110,7 @@ def test_parts_that_do_not_belong_together(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="process-3 belongs to another cluster"):
         opened(one)
     (other / "BIRTH").unlink()
-    with pytest.raises(WrongFormat, match="files of the first process are missing"):
+    with pytest.raises(WrongFormat, match="data files of process 1 are missing"):
         opened(other)
 
 

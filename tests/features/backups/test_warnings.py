@@ -38,7 +38,7 @@ class Node:
 
     def ask(self, method, path, *, query, headers, body):
         if self._is_earlier:
-            raise RemoteError({"detail": "invalid packet of version sets"}, 400)
+            raise RemoteError({"detail": "invalid batch of backup records"}, 400)
         return HttpReply(
             200, {}, json.dumps({"warnings": self._warnings, "is_first": not self._warnings}).encode()
         )

@@ -438,7 +438,7 @@ class AntiEntropy(BackgroundWorker):
             )
             if not left and not self._errors:
                 await self.accept_lost_regions()
-                log.warning("discarded the unreadable parts of the log after anti-entropy with all nodes")
+                log.warning("anti-entropy with all nodes completed; discarded the corrupt data")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
         """Compare one partition, or all shared ones, with a node, unless that node is down."""
