@@ -16,7 +16,6 @@ import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from types import SimpleNamespace
 from typing import Any, NamedTuple, Self, TypeVar
 
 from sadik.api.full_node import FullNode
@@ -950,6 +949,16 @@ async def _bury(life: Life) -> None:
 core_cluster = partial(Cluster, node_class=EmbeddedNode)
 
 
+class Overlay:
+    """An object with some attributes replaced. Compiled classes do not allow that in place."""
+
+    def __init__(self, base: Any, **replaced: Any) -> None:
+        vars(self).update(replaced, _base=base)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._base, name)
+
+
 def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:
     """Replace methods of the default bucket's replication, whose compiled class takes no attributes.
 
@@ -958,12 +967,7 @@ def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:
     """
     replication_of = coordinator.replication_of
     replication = replication_of(b"0")
-
-    class Replaced(SimpleNamespace):
-        def __getattr__(self, name: str) -> Any:
-            return getattr(replication, name)
-
-    replaced = Replaced(**steps)
+    replaced = Overlay(replication, **steps)
     coordinator.replication_of = lambda name: (
         replaced if (found := replication_of(name)) is replication else found
     )

@@ -11,6 +11,7 @@ from sadik.errors import InvalidContext
 from sadik.ids import timestamp_at
 from sadik.members.proof_record import ProofRecord
 from sadik.node.buckets.bucket import Conversion, ConversionPhase
+from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.data.census import Census, marked_foreign
 from sadik.node.data.purges import Purges
@@ -69,7 +70,8 @@ def test_an_eviction_explains_no_version_that_is_newer_than_the_record():
     # A node that has joined later knows only the stamp of all caches.
     node.store.backdating.evicted = timestamp_at(60)
     assert purges.key_cutoff(other, b"", b"", []) == 0
-    other.evicts = True
+    node.store.buckets.set_properties(b"other", BucketProperties(evict=True))
+    other = node.store.bucket(b"other")
     assert purges.key_cutoff(other, b"", b"", []) == timestamp_at(60)
 
 

@@ -12,9 +12,13 @@ from sadik.kernels import batch as columns
 from sadik.node.embedded import form_cluster, open_node
 from sadik.node.policies import Policies, ReplicaSelection
 from tests.network import in_virtual_time
-from tests.node.cluster import core_cluster
+from tests.node.cluster import Overlay, core_cluster
 
 KEYS = [b"key%d" % number for number in range(64)]
+
+
+def batcher_of(node):
+    return node.coordinator._add.__self__
 
 
 @in_virtual_time
@@ -56,15 +60,14 @@ async def test_concurrent_gets_each_get_their_own_value_despite_a_silent_coordin
 @in_virtual_time
 async def test_a_put_that_an_older_node_refuses_as_misrouted_is_sent_again():
     async with core_cluster(4) as cluster:
-        *primaries, entry = map(cluster.node, cluster.preference(b"k"))
+        entry = cluster.node(cluster.preference(b"k")[-1])
+        older = batcher_of(entry)._older
         entry.batches.may_forward_contexts = lambda: False
-        for node in primaries:
-            node.batches.layout_mark -= 1
+        older._batches = Overlay(entry.batches, layout_mark=entry.batches.layout_mark + 1)
         put = asyncio.create_task(entry.put(b"k", b"v"))
         await cluster.pass_s(0.02)
         assert not put.done()
-        for node in primaries:
-            node.batches.layout_mark += 1
+        older._batches = entry.batches
         await put
         assert (await entry.get(b"k")).values == [b"v"]
 
@@ -176,7 +179,7 @@ async def test_a_fallback_request_behind_one_that_is_kept_from_older_nodes():
 
 
 @in_virtual_time
-async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeypatch):
+async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again():
     """The replicas are read here, because the other nodes are too old to coordinate a get."""
     async with core_cluster(4) as cluster:
         order = cluster.preference(b"k")
@@ -195,6 +198,7 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeyp
             return ask(batch, deadline_ns, options, on_read)
 
         node.batches.may_forward_contexts = lambda: False
-        monkeypatch.setattr(node.batches.updates, "read_from_replicas", leave_out_the_last)
+        updates = Overlay(node.batches.updates, read_from_replicas=leave_out_the_last)
+        batcher_of(node)._batches = Overlay(node.batches, updates=updates)
         reads = await asyncio.wait_for(asyncio.gather(*(node.get(key, r=1) for key in keys)), 5)
         assert ([read.values for read in reads], counts) == ([[key] for key in keys], [3, 1])
