@@ -171,7 +171,8 @@ class Setting:
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
             raise InvalidRequest(
-                f"invalid `work`: expected a CPU cost factor from 0 to 10,000 or a Costs object, got {self.work!r}"
+                "invalid `work`: expected a CPU cost factor from 0 to 10,000 or a Costs object, "
+                f"got {self.work!r}"
             )
         free = {field.name for field in fields(Shape)} - _OWN_FIELDS - {"processes"}
         if unknown := sorted(set(self.shape) - free):

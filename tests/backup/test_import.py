@@ -93,8 +93,8 @@ def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
         assert step(client("MGET", "ann:1", "ann:3", "bob:1")) == ["old", "new", "new"]
         assert "has no such key" in imported(step, nodes, tmp_path, "carts", "--match", "eve").err
         for words, cause in (
-            ([tmp_path], "needs --from-bucket; it has carts"),
-            ([tmp_path, "--from-bucket", "cart"], "has no bucket cart; it has carts"),
+            ([tmp_path], "needs --from-bucket; available: carts"),
+            ([tmp_path, "--from-bucket", "cart"], "has no bucket cart; available: carts"),
             ([tmp_path / "BACKUP", "--match", "a"], "apply only to a backup"),
         ):
             ran = sadik(step, nodes, "import", *map(str, words))

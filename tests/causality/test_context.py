@@ -151,7 +151,7 @@ def test_size_is_bounded_and_a_read_never_fails_for_it() -> None:
         decode_context(text + b"A", DIGEST, KEY)
 
 
-@pytest.mark.parametrize("extras", [{}, {"hint": 5}, {"hint": 5, "cleared_at": 2}])
+@pytest.mark.parametrize("extras", [{}, {"hint": 5}, {"hint": 5, "floor": 2}])
 def test_context_gives_its_clock(extras: dict[str, int]) -> None:
     context = encode_context(ENTRIES, DIGEST, KEY, **extras)
     assert context_clock(context) == context_clock(context.decode()) == VectorClock(dict(ENTRIES))

@@ -92,7 +92,7 @@ def test_printed_commands_reach_the_same_node_bucket_and_key(sadik, scripted, mo
     scripted.answer = lambda asked: {"PUT": wrong_type, "GET": values(b"v")}.get(asked.method, Answer(204))
     error = sadik("put", *options, "--bucket", word, "--", word, "value").err
     assert "a-long-secret-text" not in error
-    for printed in re.findall(r"`(.*?)`", error)[1:]:
+    for printed in re.findall(r"`(.*?)`", error):
         sadik(*pasted(printed))
     assert [asked.method for asked in scripted.asked] == ["PUT", "GET", "DELETE"]
     assert len({(asked.path, asked.headers["authorization"]) for asked in scripted.asked}) == 1

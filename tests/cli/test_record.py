@@ -154,7 +154,7 @@ def test_only_an_operator_records_and_all_processes_take_part(sadik, meanwhile, 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["there.csv"], "there.csv exists"),
+        (["there.csv"], "there.csv already exists"),
         (["nowhere/new.csv"], "cannot write nowhere/new.csv"),
         (["new.csv", "--time", "60"], "--time needs a unit, as in 60s"),
         (["new.csv", "--time", "2d"], "--time must be"),

@@ -116,7 +116,7 @@ def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
             await caller("SELECT", 0)
             leave_room(nodes.node("n1"), what, KEYS // 5)
             text = (await set_properties(caller, n=4)).text
-            assert ("for n=4, node n1 would need" in text, what in text) == (True, True)
+            assert ("cannot set n=4: node n1 would need" in text, what in text) == (True, True)
             assert nodes.node("n2").buckets.get(b"0").properties.n == 3
             # This is enough for the last quarter of this bucket, but not of both.
             leave_room(nodes.node("n1"), what, KEYS)

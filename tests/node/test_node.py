@@ -143,7 +143,7 @@ def test_a_node_that_misses_a_part_of_its_directory_mends_it_or_says_so() -> Non
                 if files.exists(path):
                     files.remove(path)
                 files.open(path, create=True).write_at(other.content(path), 0)
-        with pytest.raises(WrongFormat, match="of node 'n8'"):
+        with pytest.raises(WrongFormat, match=r"data directory \(node 'n8'\)"):
             await start(files)
 
     asyncio.run(scenario())

@@ -351,4 +351,4 @@ def test_an_inflated_record_of_a_data_directory_is_refused_by_name(sadik, source
     (source.place / name).touch()
     inflate(source.place / name)
     ran = sadik("verify", str(source.place))
-    assert (ran.code, f"{name} has 5,368,709,120 bytes" in ran.err) == (1, True)
+    assert (ran.code, f"{name} is too large: 5,368,709,120 bytes" in ran.err) == (1, True)

@@ -93,7 +93,7 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             writes = [["SETRANGE", key, "9999", "x"] for key in keys]
             loaded = engine_reads(monkeypatch, nodes)
-            assert "takes at most 100000 bytes" in str(await caller.run(way, writes, keys))
+            assert "strongly consistent bucket is 100000 bytes" in str(await caller.run(way, writes, keys))
             assert len(loaded) < 30
             assert await caller("EXISTS", *keys) == 0
             assert await caller.run(way, writes[:1] * 100, keys[:1]) == [10_000] * 100

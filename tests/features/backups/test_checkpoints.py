@@ -74,7 +74,7 @@ def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypa
 def test_a_node_without_such_files_says_so() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         service = backups.checkpoints
-        with pytest.raises(InvalidRequest, match="log and hints"):
+        with pytest.raises(InvalidRequest, match="available: log, hints"):
             await service.begin("logs")
         held = await service.begin("hints")
         with pytest.raises(InvalidRequest, match="no file"):

@@ -87,7 +87,7 @@ def test_damaged_record_ends_the_copy_by_name(tmp_path: Path) -> None:
     async def test(world: World, service: Checkpoints, engine: SqliteEngine) -> None:
         engine.write({b"r" + digest(0): b"rotten"})
         name = (await service.begin("log"))["checkpoint"]
-        with pytest.raises(StorageError, match=f"cannot be backed up: the record {digest(0).hex()}"):
+        with pytest.raises(StorageError, match=f"cannot be backed up: cannot read record {digest(0).hex()}"):
             await service.wait(name)
 
     run(tmp_path, test)

@@ -211,7 +211,7 @@ def test_an_error_that_the_story_does_not_await_fails_the_run(start):
 
     with pytest.raises(KeyError, match="lost") as failure:
         simulate(scenario, seed=9)
-    assert "story with seed=9, after 0.000 s" in failure.value.__notes__[-1]
+    assert "scenario with seed=9, after 0.000 s" in failure.value.__notes__[-1]
 
 
 def test_a_simulation_runs_inside_an_event_loop_and_seeds_the_random_module():
