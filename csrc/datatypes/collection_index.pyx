@@ -482,6 +482,8 @@ cdef class CollectionIndex:
             element.score = score
             if self.has_order or score:
                 insert_ordered(&self.order, element)
+        else:
+            element.score = score  # 0 and -0 have the same rank, but are different values.
         element.print = shown.print
         element.newest = shown.newest
         element.oldest = shown.oldest

@@ -7,7 +7,7 @@ import random
 import struct
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sadik.errors import CorruptRecord
@@ -98,6 +98,7 @@ STEPS = st.lists(
 
 @pytest.mark.parametrize("kind", [native.SET, native.HASH, native.SORTED, native.LIST])
 @given(steps=STEPS)
+@example(steps=[("put", b"0", 0.0, b""), ("put", b"0", -0.0, b"")])
 def test_twins_agree_and_are_what_was_written(kind, steps):
     twins = [empty(native, kind), empty(reference, kind)]
     for made in twins:
