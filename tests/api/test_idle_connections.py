@@ -21,18 +21,21 @@ KEPT_BYTES_MAX = len(VALUE) // 4
 
 
 async def bytes_per_connection(use) -> float:
-    """The heap growth for each call of ``use``. The first calls fill what all connections share."""
+    """The heap growth for each call of ``use``. The first calls fill what all connections share.
+
+    The smaller of two measurements counts, because a timed sync grows the simulated disk once.
+    """
     sizes = []
     tracemalloc.start()
     try:
-        for count in (2, POOL):
+        for count in (2, POOL, POOL):
             for _ in range(count):
                 await use()
             gc.collect()
             sizes.append(tracemalloc.get_traced_memory()[0])
     finally:
         tracemalloc.stop()
-    return (sizes[1] - sizes[0]) / POOL
+    return min(sizes[1] - sizes[0], sizes[2] - sizes[1]) / POOL
 
 
 REQUESTS = {

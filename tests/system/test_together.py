@@ -15,7 +15,8 @@ from tests.system.cluster_harness import Cluster, HttpProblem, wait_until
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(400)]
 
-CURE = "sadik bucket set 0 together=true"
+CURE = "bucket set 0 together=true"
+"""A printed command has the options that reach the node between `sadik` and these words."""
 SCRIPT = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 LOCKS = """
 import json, sys, threading, redis, redis_lock
@@ -55,7 +56,7 @@ def test_the_plan_the_error_and_the_doctor_name_the_command_that_cures(tmp_path)
             client.eval(SCRIPT, 2, "a", "b")
         wait_until(lambda: CURE in sadik(cluster[3], "doctor", code=None), 30, "the doctor warns")
 
-        assert "together yes" in sadik(cluster[3], *CURE.split()[1:])
+        assert "together yes" in sadik(cluster[3], *CURE.split())
         assert client.eval(SCRIPT, 2, "a", "b") == 4
         assert (client.dbsize(), client.get("key:1999")) == (2002, b"1999")
         wait_until(lambda: CURE not in sadik(cluster[3], "doctor", code=None), 30, "the doctor is content")

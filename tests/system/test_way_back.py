@@ -14,7 +14,7 @@ import pytest
 
 from tests.system.versions import ROOT, UPGRADED_IN_TURN, UPGRADED_TOGETHER, unpack
 
-ROW = re.compile(r"^\| (0\.[^|]*) \| ([^|]*) \|$", re.MULTILINE)
+ROW = re.compile(r"^- (0\.[^:]*): (.*)$", re.MULTILINE)
 RELEASES = {
     "a76a11b9": "0.6.0",
     "af67a006": "0.5.0",
@@ -51,12 +51,12 @@ def refused_by(commit: str, tree: Path) -> set[str]:
 
 @pytest.mark.parametrize("commit", [*UPGRADED_IN_TURN, *UPGRADED_TOGETHER, "f0c3d16"])
 def test_the_manual_names_the_options_that_a_version_refuses(commit: str, tmp_path: Path) -> None:
-    """Each row also holds for the versions of the rows below it."""
+    """Each line also holds for the versions below it."""
     named: set[str] = set()
     for row, options in ROW.findall((ROOT / "docs" / "upgrading.md").read_text()):
         named |= set(re.findall(r"`(--[^`]+)`", options))
         if row == RELEASES[commit]:
             break
     else:
-        pytest.fail(f"the table has no row for commit {commit}")
+        pytest.fail(f"the list has no line for commit {commit}")
     assert named == refused_by(commit, tmp_path)

@@ -43,7 +43,7 @@ def test_what_a_node_does_not_take_is_named() -> None:
         assert done["refused"] == 1
         assert done["reasons"][0].startswith("key 'k\\xff' of bucket '0': node ")
         assert "is ahead of that node" in done["reasons"][0]
-        with pytest.raises(InvalidRequest, match="invalid packet"):
+        with pytest.raises(InvalidRequest, match="invalid batch"):
             await backups.restoring.merge(b"nonsense")
 
     run_with_backups(test)
