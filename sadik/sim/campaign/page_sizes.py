@@ -18,7 +18,7 @@ _PACKAGES: Final = ("sadik.node.", "sadik.features.", "sadik.commands.", "sadik.
 _NAME: Final = re.compile(
     r"_?((PAGE|STEP)_(KEYS|HINTS|RECORDS|ELEMENTS|COLLECTIONS|FIELDS|BYTES)(_MAX)?"
     r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE|LONG_BYTES|KEPT_BYTES"
-    r"|DIRECT_READS_MIN|WINDOW_(BUSY|CALM|SCRIPTS|COMMANDS|VIEWS))"
+    r"|DIRECT_READS_MIN|WINDOW_(CONGESTED|UNCONGESTED|SCRIPTS|COMMANDS)|TICK_COST_MAX)"
 )
 _FORMAT_CONSTANT: Final = ("sadik.commands.handlers.datatypes.list_positions", "STEP_BYTES")
 """Named like a page size, but part of the stored format of lists."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 from collections import Counter
 
 import msgspec
@@ -58,6 +59,14 @@ def test_page_sizes_go_from_one_up_and_come_back():
     assert (min(drawn), copy_source.PAGE_KEYS) == (1, shipped)
     assert 100 < max(drawn) <= shipped
     assert len(page_constants()) > 40
+
+
+def test_the_windows_are_drawn_like_page_sizes():
+    """The campaign finds constants by name, so a rename would silently take one out of it."""
+    importlib.import_module("sadik.sim.campaign.simulated")
+    page_constants.cache_clear()
+    windows = {f"_WINDOW_{kind}" for kind in ("CONGESTED", "UNCONGESTED", "SCRIPTS", "COMMANDS")}
+    assert {*windows, "_TICK_COST_MAX"} <= {name for _, name in page_constants()}
 
 
 def kinds_of(plan):
