@@ -165,7 +165,9 @@ async def test_directory_reopens_only_with_the_same_parts(tmp_path):
     await refused(open_node("a", **own | {"engine": None}), WrongFormat, "sqliteengine")
     await refused(open_node("a", **own | {"hash": None}), WrongFormat, "hash 'custom'")
     await refused(
-        open_node("a", **own | {"hash": lambda data: blake2b(data)[::-1]}), WrongFormat, "not match"
+        open_node("a", **own | {"hash": lambda data: blake2b(data)[::-1]}),
+        WrongFormat,
+        "does not match the cluster",
     )
     async with open_node("a", **own) as node:
         await form_cluster(node)
