@@ -41,7 +41,7 @@ from sadik.node.background import wait_all
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.data import pages
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
-from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
+from sadik.node.data.items import EXCHANGE, Item, bucket_of, hash_names, key_of
 from sadik.node.data.store import Store
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.repair.pushes import TIMEOUT_MS
@@ -352,6 +352,5 @@ def _format_bucket(name: bytes) -> str:
 
 def _format_key(name: bytes) -> str:
     """Format a key and its bucket for a message."""
-    # A name is a length byte, the bucket, the key's length in two bytes, the key, and any element.
-    bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)]
+    bucket, key = bucket_of(name), key_of(name)
     return f"key {key[:100]!r} of bucket {bucket!r}".replace(" b'", " '")

@@ -70,7 +70,7 @@ from sadik.node.background import wait_all
 from sadik.node.barrier import Probe
 from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import Item
+from sadik.node.data.items import Item, bucket_of
 from sadik.node.hooks import Feature
 from sadik.node.node import Node
 
@@ -373,8 +373,7 @@ class EvictionProtocol(Feature):
     def is_void(self, owner: NodeId, name: bytes) -> bool:
         """Whether a hint can be dropped: it is for an excluded node, which will be refilled anyway."""
         latest = self.exclusions.latest
-        # A record's name begins with its bucket's name, after one byte for the length.
-        return node_of(owner) == latest.node and name[1 : 1 + name[0]] in latest.buckets
+        return node_of(owner) == latest.node and bucket_of(name) in latest.buckets
 
     def on_old_disk(self, *, is_backup: bool) -> None:
         """Reset the ``Purge`` timestamp of a disk that was restored from a backup.

@@ -16,7 +16,7 @@ from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import replica, typed, versions
 from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import Item
+from sadik.node.data.items import Item, cleared_at_of
 from sadik.node.data.store import Store
 from sadik.node.ranges import range_of
 
@@ -196,8 +196,7 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
     """
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
-        # Item 2 of ``glance`` is the key's clear timestamp.
-        hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]
+        hidden_until = cleared_at_of(stored, hidden_until, now_ms)
     timestamp = max(timestamp_min, hidden_until + 1, versions.timestamp_max(stored) + 1)
     # The result has the clock of ``stored``, and one tombstone without kind, expiry, metadata or payload.
     return versions.replace(stored, _ACTOR, timestamp, versions.TOMBSTONE, 0, -1, b"", b"")

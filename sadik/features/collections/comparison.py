@@ -31,7 +31,7 @@ from sadik.kernels.buffers import Hasher
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingRule
-from sadik.node.data.items import CollectionKind, Digest, Item
+from sadik.node.data.items import CollectionKind, Digest, Item, bucket_of
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums import site_quorums
@@ -418,7 +418,7 @@ class CollectionComparer:
         if not entries or (record := entries[0].value) is None:
             return None
         name = entries[0].name
-        bucket, now_ms = store.bucket(name[1 : 1 + name[0]]), wall_ms(store.clock)
+        bucket, now_ms = store.bucket(bucket_of(name)), wall_ms(store.clock)
         kind, _, cleared_at, _, _, _, _ = typed.glance(record, bucket.flushed_at, now_ms, False)
         if kind != request.kind:
             return None

@@ -13,7 +13,7 @@ from sadik.features.collections.collection_cache import ORDER_BYTES, CollectionC
 from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.kernels import typed
 from sadik.node.background import BackgroundWorker
-from sadik.node.data.items import HashedKey, key_bytes
+from sadik.node.data.items import HashedKey, key_of
 from sadik.node.data.store import Store
 from sadik.node.ranges import range_of
 
@@ -62,8 +62,7 @@ class Preloader(BackgroundWorker):
         if self._cache.get(digest) is not None:
             return
         for name in [entry.name for entry in store.engine.scan(*range_of(digest), 1) if entry.value]:
-            # A name is the bucket name with a 1-byte length, the key with a 2-byte length, and any element.
-            bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
+            bucket, key = store.buckets.of(name), key_of(name)
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
                 hashed_key = HashedKey.of(bucket, key)

@@ -26,6 +26,7 @@ from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 from sadik.node.data.field_heads import metadata_of
+from sadik.node.data.items import cleared_at_of
 from sadik.node.data.pruning import live_totals
 
 _EXPIRY_ACTOR: Final = typed.HASH
@@ -44,8 +45,8 @@ def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
 
     This is for keys, and stays True after a tombstone has replaced the value. ``has_expired`` is for fields.
     """
-    # Compare the clear timestamp (item 2 of ``glance``) now with that at time 0, when nothing had expired.
-    if typed.glance(stored, flushed_at, now_ms, False)[2] > typed.glance(stored, flushed_at, 0, False)[2]:
+    # Compare the clear timestamp now with that at time 0, when nothing had expired.
+    if cleared_at_of(stored, flushed_at, now_ms) > cleared_at_of(stored, flushed_at, 0):
         return True
     # The comparison misses one case. Suppose that a head has the timestamp 12, from a fast clock, and the
     # expiry 10. Its tombstone (of the kind EXPIRED) keeps both, and clears the key up to 12 even at time 0.

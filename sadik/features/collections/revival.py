@@ -16,7 +16,7 @@ from sadik.errors import StorageError
 from sadik.features.collections import pruning
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import Item, digest_in, has_value, key_bytes
+from sadik.node.data.items import Item, cleared_at_of, digest_in, has_value, key_bytes, key_name_of
 from sadik.node.data.pages import bounds
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -70,7 +70,7 @@ class Reviver(Feature):
             for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
                 if not stored or not _is_deleted(stored, bucket := store.buckets.of(name), now_ms):
                     continue
-                cleared_at = typed.glance(stored, bucket.flushed_at, now_ms, False)[2]
+                cleared_at = cleared_at_of(stored, bucket.flushed_at, now_ms)
                 for page in self._pages(digest, bucket):
                     # The kernel is a shortcut: usually all elements are hidden, and none needs a closer look.
                     hidden, _ = versions.hidden_elements(*page[1:6], name, cleared_at)
@@ -103,7 +103,7 @@ class Reviver(Feature):
             del self._flushed[name]
             return True
         kinds = {
-            element.name[: key_bytes(element.name)]: element.name[key_bytes(element.name)]
+            key_name_of(element.name): element.name[key_bytes(element.name)]
             for element in page
             if has_value(typed.look(element.value or b"", bucket.flushed_at, now_ms, True))
         }

@@ -22,7 +22,7 @@ from sadik.errors import LimitReached
 from sadik.features.consistent.term import Term
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, typed, versions
-from sadik.node.data.items import WRITE, Item, digest_in, key_bytes
+from sadik.node.data.items import WRITE, Item, digest_in, key_bytes, key_name_of
 from sadik.node.data.records import Record
 from sadik.storage.engine import Entry
 
@@ -35,7 +35,7 @@ def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
     # The earliest expiry of any value, or -1 for none. This cheap test spares most records the rest.
     if not 0 <= versions.next_expiry(stored, -1) <= now_ms:
         return False
-    key = name[: key_bytes(name)]
+    key = key_name_of(name)
     if key == name:
         return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
     # The expiry may belong to a field value that an earlier delete of the key has already hidden.
@@ -125,7 +125,7 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
     expired = 0
     for digest, _, _, name, stored in entries:
         assert stored is not None, "the collector leaves out records that cannot be read"
-        key = name[: key_bytes(name)]
+        key = key_name_of(name)
         if key == name:
             is_expired = has_expired(term, name, stored, now_ms)
             expired += is_expired

@@ -20,7 +20,7 @@ from sadik.features.consistent.request_errors import LEADER_CHANGED
 from sadik.features.consistent.term import Term
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes
+from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes, key_name_of
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
 
@@ -71,7 +71,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
         seen.add(digest)
         if key_bytes(name) == len(name):
             pieces.append(Piece(item, []))
-        elif pieces and pieces[-1].key[1] == name[: key_bytes(name)]:
+        elif pieces and pieces[-1].key[1] == key_name_of(name):
             pieces[-1].elements.append(item)
         else:
             raise InvalidRequest(

@@ -29,6 +29,7 @@ from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.members.view import View
 from sadik.node.buckets.bucket import Bucket
+from sadik.node.data.items import bucket_of
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.storage.engine import Entry
@@ -247,8 +248,7 @@ class StrongService(Feature):
         """Run ``expiry.collect`` on the records that belong to open terms. Raises ``StorageError``."""
         by_term: dict[Term, list[Entry]] = {}
         for entry in entries:
-            # A record's name begins with the length of its bucket's name, and that name.
-            bucket = self.buckets[entry.name[1 : 1 + entry.name[0]]]
+            bucket = self.buckets[bucket_of(entry.name)]
             if isinstance(route := bucket.routes()[bucket.hard_state.partition_of(entry.digest)], Term):
                 by_term.setdefault(route, []).append(entry)
         return sum(expiry.collect(term, records, now_ms) for term, records in by_term.items())

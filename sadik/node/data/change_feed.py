@@ -22,7 +22,7 @@ from typing import Any, Final
 from sadik.errors import CorruptRecord
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.data.items import Item, key_bytes, token_of
+from sadik.node.data.items import Item, bucket_of, key_bytes, token_of
 from sadik.storage.engine import Engine, Entry
 
 KeyListener = Callable[[bytes, bytes, bytes], None]
@@ -111,7 +111,7 @@ class ChangeFeed:
     def track_removal(self, removed: Sequence[bytes]) -> None:
         """Collect the names of some records for ``track``, before the engine removes them."""
         for entry in self._engine.entries(b"".join(removed)) if self._tracked and removed else ():
-            if entry.name and (bucket := entry.name[1 : 1 + entry.name[0]]) in self._tracked:
+            if entry.name and (bucket := bucket_of(entry.name)) in self._tracked:
                 self._tracked[bucket][entry.digest] = entry.name
 
     def prepare(self, batch: columns.Batch | None, removed: Sequence[bytes] = ()) -> None:
@@ -157,7 +157,7 @@ class ChangeFeed:
         by_bucket: dict[bytes, list[Item]] = {}
         for digest, name, stored in self._removed:
             self._notify_key(digest, name, stored)
-            by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
+            by_bucket.setdefault(bucket_of(name), []).append((digest, name, stored))
         if batch is not None:
             for i in _with_listeners(batch, self._filter, self._key_listeners):
                 if stored := batch.set(i):

@@ -78,6 +78,27 @@ def key_bytes(name: bytes) -> int:
     return 3 + name[0] + int.from_bytes(name[1 + name[0] : 3 + name[0]], "big")
 
 
+def bucket_of(name: bytes) -> bytes:
+    """The bucket in a record's name."""
+    return name[1 : 1 + name[0]]
+
+
+def key_of(name: bytes) -> bytes:
+    """The key in a record's name, without the bucket and the element."""
+    return name[3 + name[0] : key_bytes(name)]
+
+
+def key_name_of(name: bytes) -> bytes:
+    """The name of the key's own record, given the name of that record or of one of its elements."""
+    return name[: key_bytes(name)]
+
+
+def cleared_at_of(stored: bytes, flushed_at: int, now_ms: int) -> int:
+    """The clear timestamp of a key's version set, as a read at ``now_ms`` would compute it."""
+    _, _, cleared_at, _, _, _, _ = typed.glance(stored, flushed_at, now_ms, False)
+    return cleared_at
+
+
 def encode_items(items: Sequence[Item], reason: int, owner: bytes = b"") -> bytes:
     """Encode items as a packet. There must be at least one, and no version set may be empty."""
     return packets.encode_sets(columns.Batch.of_sets(items), array("i", range(len(items))), reason, owner)

@@ -32,6 +32,7 @@ from sadik.kernels import merkle, versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, in_order
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
+from sadik.node.data.items import bucket_of
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.ranges import digest_range as digest_range
 from sadik.storage.cold_reads import ColdRead, ColdReads
@@ -58,11 +59,11 @@ def leaf_bits_for(partition_bits: int) -> int:
     return max(LEAF_BITS_MIN, min(LEAF_BITS_MAX, TREE_BITS_MAX - partition_bits))
 
 
-def bucket_of(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket | None:
+def covered_bucket(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket | None:
     """Return an entry's bucket, or None if the trees omit it: unreadable, flushed or strongly consistent."""
     if entry.value is None or not entry.name:
         return None
-    bucket = buckets(entry.name[1 : 1 + entry.name[0]])
+    bucket = buckets(bucket_of(entry.name))
     return bucket if bucket.has(entry.space) and not bucket.is_strong else None
 
 
@@ -162,7 +163,7 @@ class Trees:
                 self._unreadable += 1
                 self.note_unreadable(entry.digest)
         for entries in by_space([entry for entry in page if entry.value is not None]).values():
-            if (bucket := bucket_of(entries[0], buckets.get)) is not None:
+            if (bucket := covered_bucket(entries[0], buckets.get)) is not None:
                 self._add(bucket, entries)
 
     def _add(self, bucket: Bucket, entries: Sequence[Entry]) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 from sadik.ids import stamp_ms
 from sadik.members.proof_record import ProofRecord
 from sadik.node.data.store import Store
-from sadik.node.data.trees import bucket_of
+from sadik.node.data.trees import covered_bucket
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.throttle import Throttle
@@ -52,7 +52,7 @@ async def accept_lost_regions(
         digest
         for digest in unverified
         for entry in engine.entries(digest)
-        if bucket_of(entry, store.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
+        if covered_bucket(entry, store.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
     ]
     engine.remove_many(outdated)
     store.observer.remove(outdated)

@@ -17,7 +17,7 @@ from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels import replica
 from sadik.members.membership import Membership
-from sadik.node.data.items import Item, digest_in
+from sadik.node.data.items import Item, bucket_of, digest_in
 from sadik.node.data.store import Store
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.pushes import push_missed, send_without_reply
@@ -103,7 +103,7 @@ class RecordDelivery:
     def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
         """Return the current primaries of the key with this digest and name."""
         view = self._members.view
-        bucket = name[1 : 1 + name[0]]
+        bucket = bucket_of(name)
         return list(
             view.owners(view.partition_of(digest), self._store.buckets.get(bucket).properties.n, bucket)
         )

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from sadik.kernels import replica
-from sadik.node.data.items import Item, key_bytes
+from sadik.node.data.items import Item, bucket_of, key_of
 from sadik.storage.engine import Engine
 
 log = logging.getLogger("sadik.exchange")
@@ -49,8 +49,7 @@ class OversizedSets:
         if len(stored) <= self.bytes_max:
             return True
         if digest not in self._noted and len(self.keys()) < _NOTED_MAX:
-            # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
-            bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)][:200]
+            bucket, key = bucket_of(name), key_of(name)[:200]
             self._noted[digest] = OversizedKey(bucket, key, len(stored))
             log.warning(
                 "cannot replicate key %r of bucket %r: its siblings exceed the size limit of a message",

@@ -17,7 +17,7 @@ from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item
-from sadik.node.data.trees import Trees, bucket_of
+from sadik.node.data.trees import Trees, covered_bucket
 from sadik.node.ranges import digest_range
 from sadik.node.repair.anti_entropy.messages import PAGE_BYTES_MAX, PAGE_KEYS_MAX, Listing
 from sadik.node.repair.oversized import OversizedSets
@@ -89,8 +89,8 @@ class LocalReplica:
         for entry in self.engine.scan(after, digest, 1):
             if entry.value is None:
                 return KeyState(b"", None, space=entry.space)
-            # `bucket_of` is None for the records that trees omit: flushed and strongly consistent ones.
-            if bucket_of(entry, self._buckets) is not None:
+            # `covered_bucket` is None for the records that trees omit: flushed and strongly consistent ones.
+            if covered_bucket(entry, self._buckets) is not None:
                 listed = versions.fingerprint(digest, entry.value)
                 without_garbage = self.without_purgeable(entry.name, entry.value, False)
                 return KeyState(entry.name, without_garbage, listed, whole=bytes(entry.value))
@@ -146,7 +146,7 @@ class LocalReplica:
                 for entry in entries:
                     if entry.value is None:
                         self.trees.note_unreadable(entry.digest)
-                    bucket = bucket_of(entry, self._buckets)
+                    bucket = covered_bucket(entry, self._buckets)
                     if bucket is None or bucket.properties.n != n or entry.value is None:
                         continue
                     fingerprint = versions.fingerprint(entry.digest, entry.value)

@@ -46,7 +46,7 @@ from sadik.ids import NodeId
 from sadik.kernels import hints as kernel
 from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.data.items import Item
+from sadik.node.data.items import Item, bucket_of
 from sadik.node.ranges import digest_range
 from sadik.node.repair.hints.owners import PAGE_HINTS, READ_BYTES_MAX, HintOwner, find_owners, try_decode
 from sadik.node.repair.hints.records import Hint
@@ -517,10 +517,7 @@ class HintStore:
         without it (``features/caches/exclusion.py``). The hints could resurrect those keys.
         """
         for owner, page in self._set_pages():
-            # A name begins with the length of its bucket's name, followed by that name.
-            hint_digests = [
-                entry.digest for entry in page if entry.name and entry.name[1 : 1 + entry.name[0]] in buckets
-            ]
+            hint_digests = [entry.digest for entry in page if entry.name and bucket_of(entry.name) in buckets]
             self._remove(owner, hint_digests, "dropped")
 
     def expire(self) -> bool:
