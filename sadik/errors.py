@@ -6,6 +6,14 @@ text (RESP) or in the problem document (HTTP); it never changes once released.
 
 from __future__ import annotations
 
+NOTHING_DONE = "nothing was done"
+"""The outcome at the end of a refusal's text. Clients and other nodes match it, so it never changes."""
+
+
+def cause_of(error: object) -> str:
+    """Return the cause in an error's text, which has the form "cause; outcome or advice"."""
+    return str(error).partition(";")[0]
+
 
 class SadikError(Exception):
     """Root of all errors raised by Sadik on purpose."""

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from sadik.api.full_node import FullNode
 from sadik.config import MIB, NodeConfig
 from sadik.env import platforms
-from sadik.errors import InvalidRequest
+from sadik.errors import InvalidRequest, cause_of
 from sadik.features.collections.collection_cache import ORDER_BYTES
 from sadik.ids import PROCESSES_MAX
 from sadik.node.buckets.bucket import ELEMENTS
@@ -156,7 +156,7 @@ class MemoryWatch:
                 if was_full:
                     log.info("memory usage is below the limit again; accepting all writes")
                 else:
-                    log.warning("rejecting writes that add data: %s", str(limit.error()).partition(";")[0])
+                    log.warning("rejecting writes that add data: %s", cause_of(limit.error()))
             pause_s = min(max((bytes_max - used) / _GROWTH_PER_S, _PAUSE_MIN_S), _PAUSE_MAX_S)
         finally:
             self._timer = asyncio.get_running_loop().call_later(pause_s, self._measure_and_apply)

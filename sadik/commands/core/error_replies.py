@@ -11,6 +11,7 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Encoded, Failure, Reply
 from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
+    NOTHING_DONE,
     ClockError,
     InternalError,
     Overloaded,
@@ -20,7 +21,6 @@ from sadik.errors import (
     StorageFull,
     Unavailable,
 )
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.node.health import NOTHING_WAS_READ
 
 log = logging.getLogger("sadik.resp")

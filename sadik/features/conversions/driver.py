@@ -43,12 +43,11 @@ from msgspec.structs import replace
 from sadik.comms.endpoint import all_replies
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
+from sadik.errors import NOTHING_DONE, InvalidRequest, LimitReached, SadikError, Unavailable, cause_of
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant, source_of
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.ids import NodeId, node_of
 from sadik.members import levels
@@ -125,11 +124,11 @@ class ConversionDriver:
         except SadikError as error:
             await self.announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
-            raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
+            raise kind(f"{cause_of(error)}; {NOTHING_DONE}") from error
         try:
             await self.complete(name, conversion)
         except SadikError as error:
-            text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the conversion resumes"
+            text = f"{cause_of(error)}; requests to the bucket wait until the conversion resumes"
             raise Unavailable(f"{text} automatically", maybe_applied=True) from error
 
     async def _run_to_commit_point(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:

@@ -31,12 +31,11 @@ from msgspec.structs import replace
 
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
+from sadik.errors import NOTHING_DONE, InvalidRequest, SadikError, StorageError, Unavailable, cause_of
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.conversions.driver import NO_PROGRESS, PAUSED_MS, ConversionDriver
 from sadik.features.conversions.messages import Action, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.members.membership import Membership
 from sadik.node.background import WorkProgress
@@ -247,7 +246,7 @@ class Conversions(Feature):
             return
         if not isinstance(error, SadikError):
             log.error("conversion of bucket %r failed", name, exc_info=error)
-        reason = str(error).partition(";")[0]
+        reason = cause_of(error)
         if self._buckets.get(name).is_converting and reason != self.waits.get(name):
             self.waits[name] = reason
             log.warning("the conversion of bucket %s is blocked: %s", repr(name)[1:], reason)

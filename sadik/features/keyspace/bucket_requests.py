@@ -48,7 +48,6 @@ _COLLECTIONS: Final = {
     typed.LIST: "list",
     typed.STREAM: "stream",
 }
-NOTHING_DONE: Final = "nothing was done"
 
 
 class BucketRequests:

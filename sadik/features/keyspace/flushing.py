@@ -34,8 +34,7 @@ from sadik.causality.clock import TIMESTAMP_MAX
 from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
-from sadik.errors import QuorumMissed, SadikError, Unavailable
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
+from sadik.errors import NOTHING_DONE, QuorumMissed, SadikError, Unavailable, cause_of
 from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
@@ -250,11 +249,11 @@ class BucketFlusher:
 
 
 def _no_answer(node: NodeId, error: SadikError) -> Unavailable:
-    return Unavailable(f"node {node} is not ready to flush: {str(error).partition(';')[0]}; {NOTHING_DONE}")
+    return Unavailable(f"node {node} is not ready to flush: {cause_of(error)}; {NOTHING_DONE}")
 
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
-    text = f"node {node} did not confirm the flush: {str(error).partition(';')[0]}"
+    text = f"node {node} did not confirm the flush: {cause_of(error)}"
     return Unavailable(text, maybe_applied=True)
 
 

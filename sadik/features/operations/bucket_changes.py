@@ -15,13 +15,13 @@ import msgspec
 import numpy as np
 
 from sadik.causality.resolvers import load_resolver
-from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
+from sadik.errors import NOTHING_DONE, InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.features.access.permissions import refuse_spare
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.service import Conversions
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE, BucketRequests
+from sadik.features.keyspace.bucket_requests import BucketRequests
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.ids import NodeId
 from sadik.members.copies import Copies

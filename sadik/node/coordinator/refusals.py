@@ -35,6 +35,7 @@ from sadik.errors import (
     SadikError,
     StorageFull,
     Unavailable,
+    cause_of,
 )
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -76,7 +77,7 @@ def refusal_reason(node: NodeId, status: int, health: NodeHealth) -> tuple[str, 
     if status == replica.CLOCK:
         health.check()
         if isinstance(health.write_error, ClockError):
-            return "this node", str(health.write_error).partition(";")[0]
+            return "this node", cause_of(health.write_error)
     return node, _REFUSAL_REASONS.get(status, "refused the write")
 
 

@@ -39,7 +39,7 @@ from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import SadikError, Unavailable, cause_of
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
 from sadik.node.buckets.bucket import ConversionPhase
@@ -356,7 +356,7 @@ class WritePauses(Feature):
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     """Name the node in its error, and drop the part after ";", which states the outcome at that node."""
-    return Unavailable(f"node {node} did not confirm the write pause: {str(error).partition(';')[0]}")
+    return Unavailable(f"node {node} did not confirm the write pause: {cause_of(error)}")
 
 
 async def wait_for_switch(buckets: BucketRegistry, name: bytes) -> None:

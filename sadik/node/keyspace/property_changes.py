@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import InvalidRequest, Unavailable, cause_of
 from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
@@ -134,7 +134,7 @@ class PropertyChanges:
         except (InvalidRequest, Unavailable) as error:
             if not is_resized:
                 raise
-            reason = str(error).partition(";")[0]
+            reason = cause_of(error)
             text = f"n has changed to {n}, but the other changes failed: {reason}; retry after rebalancing"
             raise Unavailable(text, maybe_applied=True) from error
 

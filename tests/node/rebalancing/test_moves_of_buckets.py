@@ -12,8 +12,7 @@ import pytest
 
 from sadik.backup.merging import above
 from sadik.commands.core.error_replies import UNKNOWN
-from sadik.errors import Unavailable
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
+from sadik.errors import NOTHING_DONE, Unavailable
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup, copy_source

@@ -19,8 +19,8 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.handlers.datatypes.whole_collections import fits_one_commit
 from sadik.commands.handlers.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, dump_in, run_each
 from sadik.comms.messages import decoded, encode
+from sadik.errors import NOTHING_DONE
 from sadik.features.collections.stream_records import GROUPS
-from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.kernels import typed
 
 BOTH_KEYS_MAY_EXIST: Final = "the new key was written, and the old key may still exist"
