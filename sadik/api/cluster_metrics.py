@@ -170,7 +170,7 @@ def _members(node: FullNode) -> MetricTable:
 
 
 def _rebalancing(node: FullNode) -> MetricTable:
-    rebalancing = node.moves.statistics()
+    rebalancing = node.rebalancing.statistics()
     return {
         "sadik_layout_step": (
             by_label("step", {step: int(step == rebalancing.step) for step in _STEPS}),
@@ -231,7 +231,7 @@ def _hints(node: FullNode) -> MetricTable:
 
 
 def _replay(node: FullNode) -> MetricTable:
-    replay = node.replay.statistics()
+    replay = node.handoff.statistics()
     return {
         "sadik_hint_replay_owners": (len(replay.delivering), "Nodes to which hints are being delivered."),
         "sadik_hint_replay_rounds_total": (
@@ -270,7 +270,7 @@ def _trees(node: FullNode) -> MetricTable:
 
 
 def _exchange(node: FullNode) -> MetricTable:
-    exchange = node.exchange.statistics()
+    exchange = node.anti_entropy.statistics()
     total = exchange.total
     return {
         "sadik_exchange_running": (int(exchange.running), "1 while this node is running anti-entropy."),

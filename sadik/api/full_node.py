@@ -169,7 +169,7 @@ class FullNode(Node):
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
         strong, records, timeout_ms = self.strong, self.strong_records, self._timeout_ms
         self.listing = StrongLister(
-            batches, store, strong, peers, lambda: self.exchange.is_complete, timeout_ms
+            batches, store, strong, peers, lambda: self.anti_entropy.is_complete, timeout_ms
         )
         self.keyspace = BucketRequests(
             batches, store, peers, self.hints, strong, self.listing, members.reports, self.entropy, timeout_ms
@@ -184,7 +184,7 @@ class FullNode(Node):
         )
         self._rebalancing_overview = RebalancingOverview(
             members=members,
-            moves=self.moves,
+            moves=self.rebalancing,
             peers=peers,
             amount_of=lambda name: self.meter.amount(self.buckets.get(name)),
             timeout_ms=timeout_ms,
@@ -219,8 +219,8 @@ class FullNode(Node):
             peers=peers,
             buckets=self.buckets,
             hints=self.hints,
-            exchange=self.exchange,
-            wait_hints=self.replay.wait,
+            exchange=self.anti_entropy,
+            wait_hints=self.handoff.wait,
             sync_layout=self.cluster_state.sync_layout,
             demoted=self.takeover.reasons,
             topology=lambda: self.batches.routes.inputs.topology,

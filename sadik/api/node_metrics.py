@@ -145,7 +145,7 @@ def _process(node: FullNode) -> MetricTable:
             "How far the hybrid logical clock is ahead of the wall clock.",
         ),
         "sadik_background_share": (
-            node.admission.share,
+            node.throttle_controller.share,
             "Fraction of time allowed for each background task. It decreases under client load.",
         ),
         "sadik_buckets": (len(node.buckets.summary), "Buckets that have been written to."),

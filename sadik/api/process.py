@@ -187,7 +187,7 @@ async def assemble(
     resp.sentinel.connect(node.identity.cluster_id, node.peers)
     # HTTP requests and requests from other nodes also run as commands, so the executor stops after them.
     cleanup.push_async_callback(resp.executor.stop)
-    cleanup.push_async_callback(node.hand_over.finish)
+    cleanup.push_async_callback(node.graceful_shutdown.finish)
     if drained is not None:
         cleanup.push_async_callback(drained)
     http: HttpServer | None = None
@@ -244,7 +244,7 @@ async def assemble(
         http=advertised_at(http_address, advertised) if http_address else "",
     )
     quotas.start()
-    cleanup.push_async_callback(node.hand_over.begin)
+    cleanup.push_async_callback(node.graceful_shutdown.begin)
     cleanup.push_async_callback(resp.cluster.withdraw)
     cleanup.push_async_callback(resp.sentinel.withdraw)
     probe_address = http.probe_address if http is not None else None

@@ -101,7 +101,7 @@ class Merged:
             skipped |= {registry.get(name).space | part for part in (0, ELEMENTS)}
         read, resolve = (
             self.reader(name),
-            partial(self.buckets.resolvers.resolve_or_none, self.buckets.get(name)),
+            partial(self.buckets.resolvers.try_resolve, self.buckets.get(name)),
         )
 
         def read_strong(after: bytes, stop: bytes, part: int) -> Iterator[Item]:

@@ -74,11 +74,11 @@ class EmbeddedNode(Node):
         self._was_in_layout = False
         self._add_pauses()
         self._listing = BucketLister(
-            self.batches, store, self.peers, lambda: self.exchange.is_complete, timeout_ms
+            self.batches, store, self.peers, lambda: self.anti_entropy.is_complete, timeout_ms
         )
         self._property_changes = PropertyChanges(members, store, self.sync, self.pauses, self._has_keys)
         self._node_changes = NodeChanges(
-            members, self.buckets.copies, self.cluster_state.sync_layout, self.moves.obstacle
+            members, self.buckets.replica_counts, self.cluster_state.sync_layout, self.rebalancing.obstacle
         )
 
     # Membership.
@@ -202,9 +202,9 @@ class EmbeddedNode(Node):
         self.readiness.is_open = False
         try:
             # Other nodes take over this node's keys, while it finishes the requests that it has accepted.
-            await self.hand_over.begin()
+            await self.graceful_shutdown.begin()
             await self.barrier.requests_ended(self.config.drain_timeout_ms)
-            await self.hand_over.finish()
+            await self.graceful_shutdown.finish()
             await self._leave_if_removed()
         finally:
             await self.close()
@@ -215,11 +215,11 @@ class EmbeddedNode(Node):
         """End the membership of a removed node, because tombstones accumulate while a member is down."""
         is_removed = self._was_in_layout and self.id not in self.members.state.layout.all_nodes
         # A node that the cluster has rejected (``fault``) stays a member, and so does one that cannot deliver
-        # its hints in time (``replay.wait``).
+        # its hints in time (``handoff.wait``).
         if (
             is_removed
             and not self.members.fault
-            and await self.replay.wait(self.config.drain_timeout_ms / 1000)
+            and await self.handoff.wait(self.config.drain_timeout_ms / 1000)
         ):
             with suppress(InvalidRequest, Unavailable):
                 await self.members.leave()
@@ -275,7 +275,7 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
             return "has not connected to all the nodes"
         if not node.readiness.ready():
             return f"is not ready: {node.readiness.write_error or 'it cannot reach a quorum'}"
-        if not node.exchange.is_complete:
+        if not node.anti_entropy.is_complete:
             return "has not yet copied its data from the other replicas" + (
                 down and f", which needs the nodes that are down: {down}"
             )

@@ -10,8 +10,8 @@ A degraded node still serves as a replica as far as it can, and the other replic
 writes that it coordinates fail, so it coordinates only the keys that no other replica can.
 
 The node calls ``NodeHealth.check`` at every timer tick, and after a failed write. A failed write is retried
-at another replica only if it certainly had no effect (``is_refusal``), because a write with an unknown
-outcome might be applied twice.
+at another replica only if it certainly had no effect (``may_retry_elsewhere``), because a write with an
+unknown outcome might be applied twice.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ class NodeHealth:
         return self._store.write_error
 
 
-def is_refusal(error: BaseException) -> bool:
+def may_retry_elsewhere(error: BaseException) -> bool:
     """Return True if a coordinator's error had no effect, and another replica might succeed instead."""
     return (
         isinstance(error, Unavailable | StorageError)

@@ -17,7 +17,7 @@ from sadik.node.data.trees import Trees
 from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.repair.hints.store import HintStore
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.service import SyncService
@@ -65,12 +65,12 @@ class Compaction:
     """
 
     def __init__(
-        self, engine: Engine, sync: SyncService, admission: AdmissionController, rate: int, segment_bytes: int
+        self, engine: Engine, sync: SyncService, controller: ThrottleController, rate: int, segment_bytes: int
     ) -> None:
-        self._engine, self._sync, self._now_ns = engine, sync, admission.clock.monotonic_ns
+        self._engine, self._sync, self._now_ns = engine, sync, controller.clock.monotonic_ns
         self._rate, self._segment_bytes = rate, segment_bytes
         self._cold_reads = cold_reads_of(engine)
-        self._throttle = Throttle(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
+        self._throttle = Throttle(controller, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
         self._debt = self._peak_bytes = 0.0
         self._measured_ns = self._ended_ns = 0
 
@@ -122,7 +122,7 @@ def scan_jobs(
     collector: Collector,
     trees: Trees,
     store: Store,
-    admission: AdmissionController,
+    controller: ThrottleController,
     update_horizon: Callable[[], None],
 ) -> Iterator[BackgroundJob]:
     """Yield the jobs of expiry and of the full scan, which is slow unless the trees or expiry need it.
@@ -140,18 +140,18 @@ def scan_jobs(
         # This also drops the records of flushed buckets, which must happen even if no tree is needed.
         return trees.subtract_step(store.engine, store.cold_reads) or with_horizon(scans.step_trees)
 
-    slow_throttle = Throttle(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
-    expiry_throttle = Throttle(admission, share_min=_EXPIRED_SHARE_MIN)
-    first_scan_throttle = Throttle(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
+    slow_throttle = Throttle(controller, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
+    expiry_throttle = Throttle(controller, share_min=_EXPIRED_SHARE_MIN)
+    first_scan_throttle = Throttle(controller, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
     for name, step, idle_s, throttle in (
         ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_throttle),
         ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_throttle),
         ("first walk", scans.step_first, _EXPIRED_IDLE_S, first_scan_throttle),
     ):
         yield BackgroundJob(name, partial(with_horizon, step), idle_s, throttle)
-    tree_throttle = Throttle(admission, busy_share_max=CATCH_UP_SHARE)
+    tree_throttle = Throttle(controller, busy_share_max=CATCH_UP_SHARE)
     yield BackgroundJob("Merkle trees", build_trees, _TREES_IDLE_S, tree_throttle, part_done=trees.part_built)
 
 
-def hint_expiry_job(hints: HintStore, admission: AdmissionController) -> BackgroundJob:
-    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Throttle(admission))
+def hint_expiry_job(hints: HintStore, controller: ThrottleController) -> BackgroundJob:
+    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Throttle(controller))

@@ -7,18 +7,9 @@ timer (``_tick``), a change of the layout or the live nodes (``_on_view``), and 
 
 The clock, files and the network come from ``environment.py``. Features attach through ``hooks.py``.
 
-Some services have short names:
-
-| attribute | service |
-|---|---|
-| ``batches`` | the coordinator of all reads and writes |
-| ``sync``, ``hint_sync`` | fsync of the data log and of the hint log |
-| ``replay`` | hinted handoff |
-| ``exchange`` | anti-entropy. ``is_empty`` means that this node has lost its data, and is being *refilled* |
-| ``takeover``, ``hand_over`` | coordinator failover, after a failure and before a graceful stop |
-| ``moves``, ``copies`` | rebalancing, and its sending side |
-| ``proofs``, ``proof_leader`` | the protocol that proves tombstones safe to purge |
-| ``admission`` | the throttling of background work |
+Terms: ``batches`` is the coordinator of all reads and writes. ``takeover`` is coordinator failover. A *proof*
+establishes that tombstones are safe to purge. A node that has lost its data (``anti_entropy.is_empty``) is
+*refilled* from the other replicas.
 
 Where two services need each other, the one that is built first gets a lambda that looks up the other later.
 
@@ -98,7 +89,7 @@ from sadik.node.repair.pushes import push
 from sadik.node.replica.service import ReplicaService
 from sadik.node.takeover.graceful_shutdown import GracefulShutdown
 from sadik.node.takeover.service import Takeover
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.node.usage import UsageMeter
 from sadik.settings import Address
 from sadik.storage.engine import Entry
@@ -131,7 +122,7 @@ class Node:
         self.identity, self.id = directory.identity, NodeId(directory.identity.node_id)
         self.engine, self.hint_engine = directory.engine, directory.hint_engine
         self.instruments = CoordinatorInstruments(environment.registry)
-        self.admission = AdmissionController(self.clock, self.instruments.operations)
+        self.throttle_controller = ThrottleController(self.clock, self.instruments.operations)
         self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
         self._directory, self._worker, self._is_joining = directory, environment.worker, bool(seed_state)
         self._features: list[Feature] = []
@@ -174,7 +165,7 @@ class Node:
             retire=self._retire,
             retiring=self.trees.retiring,
             # ``Bucket.newest`` covers only this run's writes. This bound covers those of all earlier runs.
-            newest=lambda: self.store.bound.at_start,
+            newest_before_start=lambda: self.store.bound.at_start,
         )
         self.hybrid = HybridClock(clock, node=self.id, clock_offset_max_ms=offset_max_ms)
         self.store: Store = Store(
@@ -283,25 +274,25 @@ class Node:
     def _build_repair(self) -> None:
         config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
         self._delivery = delivery = RecordDelivery(
-            store, self.sync, hints, members, peers, lambda digest: self.exchange.repair_record(digest)
+            store, self.sync, hints, members, peers, lambda digest: self.anti_entropy.repair_record(digest)
         )
         self.oversized = OversizedSets(self.engine, self.transport.payload_bytes_max)
         self._hint_lifetime = HintLifetime(
             hints,
             self.clock,
             members.view,
-            self.buckets.copies,
+            self.buckets.replica_counts,
             age_ms=config.peers.hint_age_ms,
             horizon_ms=config.limits.horizon_ms,
         )
-        self.replay = HintedHandoff(
+        self.handoff = HintedHandoff(
             hints,
             oversized=self.oversized,
             push=delivery.push_hints,
             local_sets=delivery.local_sets,
             primaries_of=delivery.primaries_of,
             clock=self.clock,
-            throttle=Throttle(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
+            throttle=Throttle(self.throttle_controller, busy_share_max=maintenance.CATCH_UP_SHARE),
         )
         self.collector = self._make_collector(delivery)
         self.scans = FullScans(store, self.collector)
@@ -314,7 +305,7 @@ class Node:
             without_purgeable=self.collector.without_purgeable,
             hasher=self.buckets.hasher,
         )
-        self.exchange: AntiEntropy = AntiEntropy(
+        self.anti_entropy: AntiEntropy = AntiEntropy(
             self._local_replica,
             me=self.id,
             push=partial(push, peers),
@@ -325,12 +316,12 @@ class Node:
             # Nodes that disagree on buckets hide different values, so anti-entropy waits for gossip.
             buckets_digest=self.buckets.summary.digest,
             hints=hints,
-            copies=self.buckets.copies,
+            copies=self.buckets.replica_counts_of,
             sync_data=lambda: self.sync.secure(store.ticket_last),
-            throttle=Throttle(self.admission),
+            throttle=Throttle(self.throttle_controller),
             refill=self._refill,
             accept_lost_regions=lambda: accept_lost_regions(
-                store, members.proofs, self.proofs, Throttle(self.admission)
+                store, members.proofs, self.proofs, Throttle(self.throttle_controller)
             ),
         )
         self.takeover = Takeover(
@@ -344,19 +335,21 @@ class Node:
             links=self.transport,
             resume_guard=self.resume_guard,
             load=self.load,
-            is_complete=lambda: self.exchange.has_caught_up,
+            is_complete=lambda: self.anti_entropy.has_caught_up,
             stored=self.cluster_state.stored,
             store=self.cluster_state.store,
         )
-        self.hand_over = GracefulShutdown(self.batches, self.takeover, self._features, members, peers, config)
-        self.add_workers(self.replay, self.exchange)
+        self.graceful_shutdown = GracefulShutdown(
+            self.batches, self.takeover, self._features, members, peers, config
+        )
+        self.add_workers(self.handoff, self.anti_entropy)
 
     def _build_rebalancing(self) -> None:
         clock, members, peers, bits = self.clock, self.members, self.peers, self.trees.partition_bits
         self.rebalancing_throttle = throttle = Throttle(
-            self.admission, bytes_per_second_max=self.config.peers.move_rate_max
+            self.throttle_controller, bytes_per_second_max=self.config.peers.move_rate_max
         )
-        self.copies = CopySource(
+        self.copy_source = CopySource(
             self.engine,
             self.buckets,
             bits,
@@ -373,7 +366,7 @@ class Node:
             peers=peers,
             throttle=throttle,
             clock=clock,
-            begin=self.exchange.begin,
+            begin=self.anti_entropy.begin,
         )
         cleanup = PartitionCleanup(
             oversized=self.oversized,
@@ -386,7 +379,7 @@ class Node:
             layout=lambda: members.state.layout.mark,
             before_removal=self.fallback.copy_into_hints,
         )
-        self.moves = RebalancingService(
+        self.rebalancing = RebalancingService(
             members=members,
             buckets=self.buckets,
             fetcher=self._fetcher,
@@ -408,19 +401,19 @@ class Node:
             stored=self.cluster_state.stored,
             store=self.cluster_state.store,
         )
-        self.add_workers(self.moves)
+        self.add_workers(self.rebalancing)
 
     def _build_purging(self) -> None:
         self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
-        throttle = Throttle(self.admission, share_min=maintenance.CATCH_UP_SHARE)
+        throttle = Throttle(self.throttle_controller, share_min=maintenance.CATCH_UP_SHARE)
         records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_purgeable
         self.proofs: ProofParticipant = ProofParticipant(
             members=self.members,
             peers=self.peers,
             store=self.store,
             hints=self.hints,
-            exchange=self.exchange,
-            rebalancing=self.moves,
+            exchange=self.anti_entropy,
+            rebalancing=self.rebalancing,
             barrier=self.barrier,
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
@@ -441,7 +434,7 @@ class Node:
             self.sync,
             self.peers,
             self.hints,
-            self.exchange,
+            self.anti_entropy,
             self.meter,
             self.config.limits.request_timeout_ms,
             running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
@@ -449,17 +442,17 @@ class Node:
         )
         self.add_features(self.pauses)
         self.add_workers(Failback(self.batches, self.buckets, self.takeover, self.pauses))
-        self.add_workers(FallbackSiteRepair(self.takeover, self.exchange))
+        self.add_workers(FallbackSiteRepair(self.takeover, self.anti_entropy))
 
     def _subscribe(self) -> None:
         """Connect the events of the services, once a subclass has built its features too."""
         self.buckets.on_change.subscribe(self._on_bucket)
         self.buckets.on_resize.subscribe(self.trees.rebuild)
         self.buckets.on_switch.subscribe(self._on_switch)
-        self.store.on_gap.subscribe(self.exchange.note_gap)
+        self.store.on_gap.subscribe(self.anti_entropy.note_gap)
         self.store.on_removed.subscribe(self.hints.discard_keys)
-        self.exchange.on_empty.subscribe(self._on_empty)
-        self.moves.on_loss.subscribe(self.proofs.note_loss)
+        self.anti_entropy.on_empty.subscribe(self._on_empty)
+        self.rebalancing.on_loss.subscribe(self.proofs.note_loss)
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
@@ -470,7 +463,7 @@ class Node:
         # ``view.me`` is -1 for a node outside the layout. If a joining node is already in the layout that its
         # seed has sent, it has lost its disk.
         is_lost = self._is_joining and view.me >= 0
-        self.exchange.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
+        self.anti_entropy.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
         self._on_view(view)
         if not (is_backup or self.config.storage.accept_old_copy):
             return
@@ -480,7 +473,7 @@ class Node:
         self.members.proofs.save()
         if self.config.storage.accept_old_copy:
             self.members.proofs.accepts_old_copy = True
-            self.exchange.is_empty = view.me >= 0 and not view.has_one_node
+            self.anti_entropy.is_empty = view.me >= 0 and not view.has_one_node
         # Sync before removing the mark, because the next start has no other evidence of the old disk.
         self.sync.sync_now()
         if is_backup:
@@ -536,24 +529,24 @@ class Node:
         self.sync.start()
         self.hint_sync.start()
         self.store.cold_reads.start(self._worker.compute)
-        start, admission, storage = self.background.start, self.admission, self.config.storage
+        start, controller, storage = self.background.start, self.throttle_controller, self.config.storage
         limits = storage.compaction_bytes_per_second, storage.segment_bytes_max
         for name, engine, sync in (
             ("storage maintenance", self.engine, self.sync),
             ("hint maintenance", self.hint_engine, self.hint_sync),
         ):
             if storage.compaction_bytes_per_second:
-                start(maintenance.Compaction(engine, sync, admission, *limits).job(name))
+                start(maintenance.Compaction(engine, sync, controller, *limits).job(name))
         scanned = self.scans, self.collector, self.trees, self.store
-        for job in maintenance.scan_jobs(*scanned, admission, self.update_horizon):
+        for job in maintenance.scan_jobs(*scanned, controller, self.update_horizon):
             start(job)
-        start(maintenance.hint_expiry_job(self.hints, admission))
+        start(maintenance.hint_expiry_job(self.hints, controller))
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._is_joining:
             # The layout that the seed has sent is not durable yet.
             self.sync.sync_soon()
-            if self.exchange.is_empty:
+            if self.anti_entropy.is_empty:
                 self.proofs.note_loss()
         for worker in self._workers:
             start(worker)
@@ -634,8 +627,8 @@ class Node:
         """Pass a new view (the layout and the live nodes) to all services.
 
         ``takeover`` comes first, because it installs the routes for the view in ``batches``, where
-        ``readiness`` and the features read them. ``replay``, ``exchange`` and ``moves`` only note the view
-        for their next step, so their order does not matter.
+        ``readiness`` and the features read them. ``handoff``, ``anti_entropy`` and ``rebalancing`` only note
+        the view for their next step, so their order does not matter.
         """
         self.takeover.on_view(view)
         # Traffic to other sites is compressed. This node's own site has the number 0.
@@ -649,9 +642,9 @@ class Node:
             self.store.trees = self.trees
         self.update_horizon()
         self._hint_lifetime.on_view(view)
-        self.replay.on_view(view)
-        self.exchange.on_view(view)
-        self.moves.on_view(view)
+        self.handoff.on_view(view)
+        self.anti_entropy.on_view(view)
+        self.rebalancing.on_view(view)
         for feature in self._features:
             feature.on_view(view)
 
@@ -678,7 +671,7 @@ class Node:
         had_no_keys = before.conversion is not None and before.conversion.next_generation == bucket.generation
         if not has_copy and not (had_no_keys and before.stops_writes) and self.members.view.me >= 0:
             # This node has missed the conversion's copy, so anti-entropy must fetch the bucket's data.
-            self.exchange.note_gap(bucket.name)
+            self.anti_entropy.note_gap(bucket.name)
 
     def update_horizon(self) -> None:
         """Recompute the horizon: the timestamp below which this node may purge tombstones by their age."""
@@ -689,9 +682,11 @@ class Node:
         # So does a rebalancing. A former replica that has not dropped its data yet may still have a value
         # whose tombstone this node would purge. ``advance`` only checks that all of ``up`` are true, so a
         # rebalancing stops the horizon, and restarts its catch-up time, exactly as a node that is down does.
-        is_rebalanced = self.moves.is_over()
+        is_rebalanced = self.rebalancing.is_over()
         up = (*view.up, is_rebalanced)
-        horizon = self._horizon.advance(up, self.clock.wall_ms(), self.exchange.full_rounds, waiting=waiting)
+        horizon = self._horizon.advance(
+            up, self.clock.wall_ms(), self.anti_entropy.full_rounds, waiting=waiting
+        )
         # Record these purges without a proof, so that their versions are not taken for lost ones
         # (``data/purges.py``). A node that holds its keys alone purges all tombstones at once.
         is_alone, proofs = view.holds_alone and is_rebalanced, self.members.proofs
@@ -713,4 +708,6 @@ class Node:
         self.takeover.on_refill(is_in_flight=is_empty)
 
     def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill:
-        return Refill(peer, progress, on_page, fetcher=self._fetcher, source=self.copies, peers=self.peers)
+        return Refill(
+            peer, progress, on_page, fetcher=self._fetcher, source=self.copy_source, peers=self.peers
+        )

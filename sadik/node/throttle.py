@@ -4,7 +4,7 @@ Each step of background work is followed by a sleep, called a *rest*. The event 
 rest equals the delay that a request arriving then would see. The greater the lag, the longer the rests. Lag
 without any request does not count, so an idle node gives nearly all of its time to background work.
 
-A node has one ``AdmissionController``, which turns the lag into a *share* of the time. Each kind of
+A node has one ``ThrottleController``, which turns the lag into a *share* of the time. Each kind of
 background work has a ``Throttle``, which applies that share within its own bounds.
 """
 
@@ -37,7 +37,7 @@ _POLL_NS: Final = 1_000_000_000
 """The interval at which a long rest checks whether the rate limit has changed."""
 
 
-class AdmissionController:
+class ThrottleController:
     """Measures the lag of the event loop, and sets the share of time for background work from it.
 
     Args:
@@ -99,7 +99,7 @@ class Throttle:
 
     def __init__(
         self,
-        controller: AdmissionController,
+        controller: ThrottleController,
         *,
         share_min: float = 0.0,
         share_max: float = 1.0,

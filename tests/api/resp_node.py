@@ -530,4 +530,6 @@ def node_in_thread() -> Iterator[str]:
 
 def compact(node):
     """One step of compaction; True if there is more to do."""
-    return Compaction(node.engine, node.sync, node.admission, 0, node.config.storage.segment_bytes_max).step()
+    return Compaction(
+        node.engine, node.sync, node.throttle_controller, 0, node.config.storage.segment_bytes_max
+    ).step()

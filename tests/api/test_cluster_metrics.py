@@ -111,7 +111,7 @@ def test_comparisons_are_counted() -> None:
                 trees = nodes.node(name).trees
                 await nodes.wait_until(lambda trees=trees: trees.statistics().built == 16, "trees are built")
             before = scraped(nodes)
-            exchange = nodes.node("n1").exchange
+            exchange = nodes.node("n1").anti_entropy
             exchange.repair(None)
             await nodes.wait_until(lambda: exchange.statistics().rounds == 1, "a round")
             found = scraped(nodes)
@@ -144,7 +144,7 @@ def test_moves_are_counted_where_the_data_goes_and_where_it_was() -> None:
             assert found["sadik_move_partitions",] == found["sadik_move_surplus_partitions",] == 0
             assert found["sadik_move_keys_total",] == found["sadik_storage_keys",] > 20
             assert found["sadik_move_bytes_total",] > 0
-            old = nodes.node("n1").moves
+            old = nodes.node("n1").rebalancing
             await nodes.wait_until(lambda: old.statistics().bytes_given_back_total > 0, "n1 gives back")
             assert scraped(nodes, "n1")["sadik_move_given_back_bytes_total",] > 0
 

@@ -57,7 +57,7 @@ def restoring_at(cluster: Cluster, name: str) -> RestoreService:
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,
-        throttle=Throttle(node.admission),
+        throttle=Throttle(node.throttle_controller),
         exact=node.strong_records,
         proofs=node.proofs,
         newer=Mock(count=AsyncMock(return_value=0)),

@@ -426,9 +426,9 @@ class Cluster:
         node, server = self.node(name), self.server(name)
         await server.sentinel.withdraw()
         await server.cluster.withdraw()
-        await node.hand_over.begin()
+        await node.graceful_shutdown.begin()
         await server.drain(grace_s)
-        await node.hand_over.finish()
+        await node.graceful_shutdown.finish()
         await server.executor.stop()
         await self.stop(name)
 
@@ -697,7 +697,7 @@ class Cluster:
     async def repair(self, *names: str) -> None:
         """Let nodes compare all they have with all others, now."""
         for name in names or list(self.lives):
-            exchange = self.node(name).exchange
+            exchange = self.node(name).anti_entropy
             left = 1
             while left:
                 before = exchange.statistics().rounds

@@ -29,7 +29,7 @@ from sadik.node.repair.anti_entropy.messages import Begin, decode_exchange_reque
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine, MemoryStore
@@ -372,11 +372,11 @@ class ExchangeCluster:
                 entropy=SeededEntropy(number),
                 interval_ms=interval_ms,
                 pause_ms=0,
-                copies=side.buckets.copies,
+                copies=side.buckets.replica_counts_of,
                 buckets_digest=lambda side=side: side.facts,
                 hints=self.hints,
                 sync_data=partial(asyncio.sleep, 0),
-                throttle=Throttle(AdmissionController(HandClock(), lambda: 0)),
+                throttle=Throttle(ThrottleController(HandClock(), lambda: 0)),
                 refill=lambda *exchange: None,
                 accept_lost_regions=partial(_accept_loss, side.engine),
                 **options,

@@ -9,7 +9,7 @@ from sadik.env.clock import SystemClock
 from sadik.errors import StorageFull
 from sadik.node import background
 from sadik.node.background import BackgroundJob, BackgroundRunner
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 
 
 def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
@@ -35,7 +35,7 @@ def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
                 name="weeding",
                 step=step,
                 idle_s=60.0,
-                throttle=Throttle(AdmissionController(clock, lambda: 0)),
+                throttle=Throttle(ThrottleController(clock, lambda: 0)),
             )
         )
         await asyncio.wait_for(worked.wait(), 10)

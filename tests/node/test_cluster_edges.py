@@ -214,7 +214,7 @@ def test_old_tombstones_do_not_go_back_and_forth_while_one_link_is_down() -> Non
             for _ in range(3):
                 await cluster.pass_s(60)
                 totals = [
-                    cluster.node(name).exchange.statistics().total.keys_repaired for name in cluster.names
+                    cluster.node(name).anti_entropy.statistics().total.keys_repaired for name in cluster.names
                 ]
                 repaired.append(sum(totals))
             assert repaired[0] == repaired[-1], repaired

@@ -59,7 +59,7 @@ def test_what_a_coordinator_killed_between_its_sends_leaves_undone_one_exchange_
             for name in cluster.names:
                 await cluster.repair(name)
                 if name == "n1":
-                    repaired = cluster.node(name).exchange.statistics().total.keys_repaired
+                    repaired = cluster.node(name).anti_entropy.statistics().total.keys_repaired
                     assert repaired > 0
             assert cluster.equal(), cluster.differences()
             for name in cluster.names:
@@ -103,9 +103,11 @@ def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None
             await cluster.wait_until(cluster.equal, "all are equal", within_s=10.0)
             assert len(cluster.local_replica("n2")) == 200
             # At rest it repairs nothing.
-            before = [cluster.node(name).exchange.statistics().total.keys_repaired for name in cluster.names]
+            before = [
+                cluster.node(name).anti_entropy.statistics().total.keys_repaired for name in cluster.names
+            ]
             await cluster.pass_s(6.0)
-            after = [cluster.node(name).exchange.statistics() for name in cluster.names]
+            after = [cluster.node(name).anti_entropy.statistics() for name in cluster.names]
             assert [statistics.total.keys_repaired for statistics in after] == before
             assert sum(statistics.rounds for statistics in after) > 3
 

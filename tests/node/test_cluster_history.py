@@ -271,7 +271,7 @@ def test_a_delete_is_remembered_until_who_was_cut_off_has_heard_of_it() -> None:
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
             # Until all nodes have said that they hold nothing but what is theirs.
             await cluster.wait_until(
-                lambda: all(life.node.moves.is_over() for life in cluster.lives.values())
+                lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values())
             )
             await cluster.delete_behind("n3", KEY)
             await cluster.collect(7)

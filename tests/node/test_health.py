@@ -21,7 +21,7 @@ from sadik.ids import NodeId
 from sadik.members.health import MemberHealth
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
-from sadik.node.health import NodeHealth, is_refusal
+from sadik.node.health import NodeHealth, may_retry_elsewhere
 from sadik.sim.runtime.outside import EPOCH_MS, SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
@@ -100,4 +100,4 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
 )
 def test_only_what_surely_was_not_done_may_be_tried_elsewhere(error: SadikError, expected: bool) -> None:
     """And only where another replica may do better."""
-    assert is_refusal(error) == expected
+    assert may_retry_elsewhere(error) == expected

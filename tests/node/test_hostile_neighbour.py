@@ -147,7 +147,7 @@ class Talk:
                     b"b%d" % rng.randrange(3), BucketProperties(n=2)
                 )
             case 8:
-                node.exchange.repair(None)
+                node.anti_entropy.repair(None)
                 for client in self._monitored:
                     client.send(b"PING\r\nRESET\r\nSADIK.USE monitored\r\nMONITOR\r\n")
             case 9:

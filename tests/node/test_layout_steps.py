@@ -39,7 +39,7 @@ def test_change_of_copies_can_be_taken_back() -> None:
             writer = Writer(cluster)
             await cluster.pass_s(0.5)
             for life in cluster.lives.values():
-                life.node.moves.limit(1000)
+                life.node.rebalancing.limit(1000)
             await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await cluster.pass_s(0.5)
             await cluster.node("n3").administration.revert()
@@ -318,7 +318,7 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
                 reply.ok
                 for reply in await cluster.answer(cluster.submit("n1", [(SET, it, it) for it in keys]))
             )
-            fetcher, held = cluster.node("n2").moves._fetcher, asyncio.Event()
+            fetcher, held = cluster.node("n2").rebalancing._fetcher, asyncio.Event()
             fetch_partitions = fetcher.fetch_partitions
 
             async def change_first(version, n, *arguments):
@@ -354,15 +354,15 @@ def test_a_repair_covers_a_bucket_whose_n_changes_meanwhile() -> None:
             await cluster.pass_s(1)
             hear()
             node = cluster.node("n1")
-            pause = node.exchange._pause
+            pause = node.anti_entropy._pause
 
             async def change_first():
-                node.exchange._pause = pause
+                node.anti_entropy._pause = pause
                 await node.bucket_changes.set_properties(BUCKET, BucketProperties(n=4))
                 await cluster.pass_s(3)
 
-            node.exchange._pause = change_first
-            assert await node.exchange.compare_with_live(30_000)
+            node.anti_entropy._pause = change_first
+            assert await node.anti_entropy.compare_with_live(30_000)
             assert copies(cluster) == {4}
             assert cluster.values("n1", b"k") == [b"v"]
 

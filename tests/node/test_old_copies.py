@@ -74,9 +74,9 @@ def test_the_node_counts_as_incomplete_until_it_has_the_later_writes():
             await cluster.stop("n3")
             set_options(cluster, "n3", accept_old_copy=True)
             node = await cluster.restart("n3", files=old)
-            assert not node.exchange.is_complete
+            assert not node.anti_entropy.is_complete
             assert (await node.listing.page(b"0", 0, 10)).keys == [b"later"]
-            await cluster.wait_until(lambda: node.exchange.is_complete, "n3 has compared with all")
+            await cluster.wait_until(lambda: node.anti_entropy.is_complete, "n3 has compared with all")
             assert cluster.holds("n3", b"later")
 
     run(scenario())

@@ -10,7 +10,7 @@ from typing import TypeVar
 import pytest
 
 from sadik.env.awaiting import woken
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 
 MS = 1_000_000
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class World:
 
     def __init__(self, hours: Hours) -> None:
         self.hours = hours
-        self.controller = AdmissionController(self, lambda: self.requests)
+        self.controller = ThrottleController(self, lambda: self.requests)
         self.worked_ms = 0.0
         self.requests = 0
 

@@ -187,7 +187,7 @@ async def collect(cluster: Cluster, hours: int, but: str) -> None:
     """Let all nodes collect but one, which has no time for that. Nothing is forgotten before data has moved
     to its nodes, and these were compared.
     """
-    await cluster.wait_until(lambda: all(life.node.moves.is_over() for life in cluster.lives.values()))
+    await cluster.wait_until(lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()))
     await cluster.repair()
     for quarter in range(1, 4 * hours + 1):
         cluster.set_clocks(quarter / 4)

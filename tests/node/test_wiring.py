@@ -76,13 +76,13 @@ async def test_an_accepted_old_copy_is_refilled_unless_it_is_the_only_one(count)
         node = await cluster.restart("n1", agreed=False)
         node.feature.on_old_disk.assert_called_once_with(is_backup=False)
         assert node.members.proofs.accepts_old_copy
-        assert node.exchange.is_empty == (count > 1)
+        assert node.anti_entropy.is_empty == (count > 1)
         cluster.configs["n1"] = config
         await cluster.stop("n1")
         node = await cluster.restart("n1", agreed=False)
         node.feature.on_old_disk.assert_not_called()
-        assert node.exchange.is_empty == (count > 1)
-        await cluster.wait_until(lambda: node.exchange.is_complete)
+        assert node.anti_entropy.is_empty == (count > 1)
+        await cluster.wait_until(lambda: node.anti_entropy.is_complete)
 
 
 @in_virtual_time
@@ -100,8 +100,8 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
         node = cluster.node("n1")
         await cluster.repair()
         node.store.on_gap(b"0")
-        assert not node.exchange.is_complete
-        await cluster.wait_until(lambda: node.exchange.is_complete)
+        assert not node.anti_entropy.is_complete
+        await cluster.wait_until(lambda: node.anti_entropy.is_complete)
         node.buckets.resize(b"other", 2, 1)
         assert node.trees.part_built() == 0
 
@@ -112,7 +112,7 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
         )
         # This node has no staged copy of the new generation.
         node.buckets.update(node.buckets.for_write(BUCKET), generation=1)
-        assert not node.exchange.is_complete
+        assert not node.anti_entropy.is_complete
         assert all(method.called for method in told)
 
 
@@ -142,7 +142,7 @@ async def test_an_embedded_node_finishes_its_requests_before_it_stops():
     async with core_cluster(3, zones=("a", "b", "c"), node_class=WatchedNode) as cluster:
         node = cluster.node("n1")
         cluster.delay = lambda: 0.02
-        finish = spy(node.hand_over, "finish")
+        finish = spy(node.graceful_shutdown, "finish")
         write = asyncio.create_task(node.put(b"k", b"v", w=3))
         await cluster.turns(1)
         await asyncio.gather(node.stop(), node.stop())
@@ -169,7 +169,7 @@ async def test_a_degraded_node_is_ready_only_while_no_healthy_one_is_up():
 async def test_a_second_node_ends_the_immediate_purging_of_tombstones():
     async with core_cluster(2, spares=1) as cluster:
         node = cluster.node("n1")
-        await cluster.wait_until(node.moves.is_over)
+        await cluster.wait_until(node.rebalancing.is_over)
         node.store.horizon = 0
         node.collect()
         assert (node.store.horizon > node.hybrid.limit(), node.store.trees) == (True, None)
@@ -177,6 +177,6 @@ async def test_a_second_node_ends_the_immediate_purging_of_tombstones():
         node.members.subscribe(lambda view: horizons.append(node.store.horizon))
         await node.add_nodes("n2")
         synced.assert_called_once()
-        await cluster.wait_until(node.moves.is_over)
+        await cluster.wait_until(node.rebalancing.is_over)
         node.collect()
         assert max(*horizons, node.store.horizon) < node.hybrid.limit()

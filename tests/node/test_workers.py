@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sadik.node.background import BackgroundJob, BackgroundRunner, BackgroundWorker, computed, wait_all
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import NodeClock
 from tests.api.resp_node import HandWorker
 from tests.network import in_virtual_time, pass_ms
@@ -16,7 +16,7 @@ from tests.network import in_virtual_time, pass_ms
 
 def limited(bytes_per_second):
     clock = NodeClock(asyncio.get_running_loop(), 0)
-    return clock, Throttle(AdmissionController(clock, lambda: 0), bytes_per_second_max=bytes_per_second)
+    return clock, Throttle(ThrottleController(clock, lambda: 0), bytes_per_second_max=bytes_per_second)
 
 
 @in_virtual_time

@@ -117,8 +117,8 @@ async def test_anti_entropy_transfers_only_the_keys_that_differ():
         assert not cluster.equal()
         await cluster.repair("n1")
         assert cluster.values("n3", KEY) == [b"v"]
-        assert node.exchange.statistics().round.keys_repaired == 1
-        assert node.exchange.statistics().round.keys_compared < 50
+        assert node.anti_entropy.statistics().round.keys_repaired == 1
+        assert node.anti_entropy.statistics().round.keys_compared < 50
 
 
 @pytest.mark.deep

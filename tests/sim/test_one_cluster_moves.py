@@ -205,13 +205,13 @@ def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
     async def scenario() -> None:
         async with Cluster(4, spares=1) as cluster:
             node = cluster.node("n3")
-            node.moves._oldest_view = lambda: (
+            node.rebalancing._oldest_view = lambda: (
                 0 if node.members.state.layout.step == step else node.members.view.number
             )
             await replace(cluster, "n1", ("n2", "n4"))
             await cluster.pass_s(5)
             assert {cluster.node(name).members.state.layout.step for name in cluster.names} == {step}
-            node.moves._oldest_view = node.batches.oldest_view
+            node.rebalancing._oldest_view = node.batches.oldest_view
             await cluster.wait_until(cluster.is_settled, within_s=60)
 
     run(scenario())

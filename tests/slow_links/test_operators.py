@@ -121,7 +121,7 @@ async def back_up_and_trace(ask: Operator) -> None:
 
 async def repair(ask: Operator) -> None:
     await ask(0, "POST /v1/hints/wait", {})
-    exchange = ask.sites.cluster.nodes["n2"].node.exchange
+    exchange = ask.sites.cluster.nodes["n2"].node.anti_entropy
     before = exchange.statistics().rounds
     await ask(0, "POST /v1/repair", {})
     await ask.wait(6, "a repair", lambda: exchange.statistics().rounds > before)

@@ -172,7 +172,9 @@ def test_a_bucket_with_keys_gets_other_replicas_and_a_home_in_one_change(round_t
 def test_a_change_that_fails_after_its_new_n_is_committed_says_so():
     async def scenario(sites):
         await (await sites.connect("n1"))("MSET", *KEYS)
-        sites.cluster.nodes["n1"].node.exchange.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)
+        sites.cluster.nodes["n1"].node.anti_entropy.compare_with_live = lambda timeout_ms: asyncio.sleep(
+            0, False
+        )
         change = b'{"n": {"z0": 2, "z1": 2}, "w": "local", "home": "z0"}'
         problem = (await sites.request("n1", "PATCH", "/v1/buckets/0", change)).document
         assert (problem["outcome"], "n has changed to z0=2,z1=2" in problem["detail"]) == ("unknown", True)
@@ -267,7 +269,9 @@ def test_a_node_without_its_disk_is_refilled_within_its_site():
         nodes["n4"].kill()
         nodes["n4"].adopt_disk(type(nodes["n4"].disk)())
         nodes["n4"].start()
-        await sites.until(lambda: nodes["n4"].up and nodes["n4"].node.exchange.is_complete, "the refill ends")
+        await sites.until(
+            lambda: nodes["n4"].up and nodes["n4"].node.anti_entropy.is_complete, "the refill ends"
+        )
         assert nodes["n4"].node.engine.statistics().keys >= 200
         assert sum(path.sent_bytes for path in far) - before < 100_000
 
@@ -582,7 +586,7 @@ def test_a_change_of_home_is_refused_while_broken_links_keep_writes_from_the_new
 def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
     async def scenario(sites):
         await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
-        client, exchange = await sites.connect("n1"), sites.cluster.nodes["n2"].node.exchange
+        client, exchange = await sites.connect("n1"), sites.cluster.nodes["n2"].node.anti_entropy
         await client("MSET", *KEYS)
         exchange.compare_with_live = lambda timeout_ms: asyncio.sleep(30, True)
         move = asyncio.ensure_future(sites.request("n1", "PATCH", "/v1/buckets/0", b'{"home": "z1"}'))

@@ -131,7 +131,7 @@ def test_a_comparison_does_not_count_for_the_next_loss_of_the_home():
 
 def test_a_stand_in_does_not_vouch_for_the_keys_of_its_neighbour():
     async def scenario(sites):
-        lagging = sites.cluster.nodes["n5"].node.exchange
+        lagging = sites.cluster.nodes["n5"].node.anti_entropy
         lagging.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)
         worker = await lose_home_while_z1_lags(sites, 1)
         assert await (await sites.connect("n2"))("MGET", *[f"s{key}" for key in worker.keys]) == ["a"] * 30

@@ -196,7 +196,7 @@ def report(
         status=node.about.status(),
         hints=node.administration.hints(),
         repair=node.administration.repair_status(),
-        moves=node.moves.statistics(),
+        moves=node.rebalancing.statistics(),
         recent=sampler.recent(),
         reads=sum(instruments.read_seconds.counts),
         stale_reads=instruments.stale_reads.value,

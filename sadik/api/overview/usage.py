@@ -75,7 +75,7 @@ def longest_queues(node: FullNode) -> list[QueueLength]:
         if collection.kind in (typed.LIST, typed.STREAM) and len(collection)
     ]
     for queue in nlargest(_SHOWN_MAX, queues, key=len):
-        bucket, key = node.buckets.of(queue.key), queue.key[3 + queue.key[0] :]
+        bucket, key = node.buckets.of_record(queue.key), queue.key[3 + queue.key[0] :]
         (record,) = node.store.records([(bucket, key)]).values()
         # A deleted collection stays in the cache until its next use.
         if record.readable and record.view.kind == queue.kind and record.view.cleared_at <= queue.cleared_at:

@@ -184,7 +184,7 @@ class _BackupImport:
         values = backed_up.values(view, now_ms)
         if len(values) > 1 and self._is_strong:
             self.writer.siblings_dropped += len(values) - 1
-            resolve = partial(self._contents.merged.buckets.resolvers.resolve_or_none, self._bucket)
+            resolve = partial(self._contents.merged.buckets.resolvers.try_resolve, self._bucket)
             values = versions.siblings(in_strong_form(backed_up.item, 0, now_ms, resolve), 0, now_ms)
         if not values:
             return None

@@ -316,7 +316,7 @@ class Quotas:
 
     def start(self) -> None:
         """Start the job that exchanges usage with the other nodes."""
-        throttle = Throttle(self._node.admission, share_min=_SHARE_MIN)
+        throttle = Throttle(self._node.throttle_controller, share_min=_SHARE_MIN)
         self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, throttle))
 
     def exchange(self) -> bool:

@@ -337,7 +337,7 @@ class Evictor(BackgroundWorker):
 
     def _compute_share(self, cache: _CacheState) -> None:
         """Compute this node's share of a cache."""
-        view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.moves.is_over()
+        view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.rebalancing.is_over()
         properties = bucket.properties
         if cache.share_inputs == (
             share_inputs := (view.number, properties, is_rebalanced, bucket.flushed_at, cache.memory_cap)

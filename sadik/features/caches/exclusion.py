@@ -79,14 +79,14 @@ class Exclusions:
         the other copy must first have reached all remaining replicas, whether it is a record or a hint.
         """
         core = self._core
-        if self.absent() != exclusion.node or not core.exchange.is_complete:
+        if self.absent() != exclusion.node or not core.anti_entropy.is_complete:
             raise Unavailable(
                 f"node {core.id} cannot exclude node {exclusion.node}: the set of down nodes differs or a "
                 "repair is in progress"
             )
         if any(node_of(target) != exclusion.node for target in core.hints.waiting):
             raise Unavailable(f"node {core.id} still has hints to deliver")
-        exchange, number = core.exchange, core.batches.view.number
+        exchange, number = core.anti_entropy, core.batches.view.number
         if number != self._checked_view:
             self._checked_view, self._earlier_round = number, exchange.rounds_begun
         # Only a round that began in this view counts. An earlier one may have missed the last writes of the
@@ -135,9 +135,9 @@ class Exclusions:
         # Declare the data loss first, so that this replica does not count as complete until it is refilled.
         # ``is_empty`` makes anti-entropy fetch everything from all peers, as for a new disk.
         core.takeover.before_cache_drop(names)
-        core.exchange.is_empty = True
+        core.anti_entropy.is_empty = True
         for name in names:
-            core.exchange.note_gap(name)
+            core.anti_entropy.note_gap(name)
         try:
             # A hint may hold an evicted value too, and its delivery would bring the key back.
             core.hints.discard_sets(names)

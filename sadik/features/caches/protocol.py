@@ -177,7 +177,7 @@ class EvictionProtocol(Feature):
     def _has_no_former_replica(self) -> bool:
         """Whether rebalancing has left no copy of a cache's keys on a node that is no longer a replica."""
         view = self._core.batches.view
-        if self._core.moves.is_over():
+        if self._core.rebalancing.is_over():
             return True
         # There is no former replica if each member holds all keys.
         is_layout_all = view.layout.is_settled and self._core.members.present() == {*view.nodes}
@@ -394,7 +394,7 @@ class EvictionProtocol(Feature):
             # The receiver may drop its copy on the strength of this list, so it names no node that may lack
             # data. While any node is being refilled, this node vouches only for itself.
             complete = [] if self._core.batches.routes.refilling else sorted(self._prepared_with)
-            if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.purged_below]):
+            if self._core.anti_entropy.is_complete_in([*self._buckets.caches, *self.tombstones.purged_below]):
                 complete.append(self._me)
             history = EvictionHistory(
                 self._buckets.export(self._buckets.caches), timestamp, exclusion, tuple(complete)

@@ -112,7 +112,7 @@ class EvictionTombstones:
                         # Garbage collection may have removed elements meanwhile, so treat this as a data
                         # loss: write under a new actor id, and have anti-entropy fetch them again.
                         self._store.redraw_actor()
-                        self._store.on_gap(self._store.buckets.of(name).name)
+                        self._store.on_gap(self._store.buckets.of_record(name).name)
 
     def remove_elements(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""

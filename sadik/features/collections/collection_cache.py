@@ -543,7 +543,7 @@ def search_elements(
             yield None
         for entry in engine.entries(bytes(page.digests)):
             is_live = False
-            if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
+            if entry.value is not None and entry.name.startswith(start) and bucket.owns_space(entry.space):
                 element = typed.look(entry.value, view.cleared_at, now_ms, True)
                 is_live = element.value is not None or element.total is not None
             yield entry.name[len(start) :] if is_live else None

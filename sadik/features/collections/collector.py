@@ -294,5 +294,5 @@ class CollectionCollector(Collector):
         ended = [entry for entry, pruned in changes if entry.space & ELEMENTS and versions.is_dead(pruned)]
         expired = [entry for entry in ended if pruning.has_expired(entry.value or b"", now_ms)]
         for fields in by_space(expired).values():
-            self._tombstones.note_used(fields, self._store.buckets.of(fields[0].name))
+            self._tombstones.note_used(fields, self._store.buckets.of_record(fields[0].name))
         return changes

@@ -49,7 +49,7 @@ class ExpiryConfirmer:
         view, groups = self._batches.view, defaultdict(list)
         unreachable: list[bytes] = []
         for entry in keys:
-            bucket = self._store.buckets.of(entry.name)
+            bucket = self._store.buckets.of_record(entry.name)
             targets = view.targets(bucket.properties.n, bucket.name)
             primaries = targets.primaries[view.partition_of(entry.digest)].tolist()
             down = [view.sites[primary] for primary in primaries if not view.up[primary]]

@@ -129,7 +129,7 @@ class HiddenElements:
         for (digest, queued), key_set in zip(waiting, key_sets, strict=False):
             if count <= 0 or size <= 0:
                 break
-            bucket = self._store.buckets.of(queued.name)
+            bucket = self._store.buckets.of_record(queued.name)
             stored, at_ms = key_set or b"", now_ms
             if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
                 # Evaluate the key as of its confirmation, so that an unconfirmed expiry removes nothing.
@@ -184,7 +184,7 @@ class HiddenElements:
 
         ``stored`` is the version set of the key, and ``now_ms`` the time at which it is evaluated.
         """
-        flushed_at = self._store.buckets.of(queued.name).flushed_at
+        flushed_at = self._store.buckets.of_record(queued.name).flushed_at
         if has_value(typed.look(stored, flushed_at, now_ms)):
             return cleared_at
         has_expired = is_expired(stored, flushed_at, now_ms)

@@ -62,7 +62,7 @@ class Preloader(BackgroundWorker):
         if self._cache.get(digest) is not None:
             return
         for name in [entry.name for entry in store.engine.scan(*range_of(digest), 1) if entry.value]:
-            bucket, key = store.buckets.of(name), key_of(name)
+            bucket, key = store.buckets.of_record(name), key_of(name)
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
                 hashed_key = HashedKey.of(bucket, key)

@@ -54,7 +54,7 @@ class Reviver(Feature):
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, cleared_at: int, kind: int) -> None:
         """Give a deleted or expired key a new head, and replicate it. Raises ``StorageError``."""
-        ttl_ms = self._store.buckets.of(name).properties.ttl_ms
+        ttl_ms = self._store.buckets.of_record(name).properties.ttl_ms
         item = digest, name, pruning.reopen(stored, cleared_at, kind, ttl_ms)
         self._store.merge_items([item])
         self._share(item)
@@ -68,7 +68,7 @@ class Reviver(Feature):
         now_ms = store.clock.wall_ms()
         with suppress(StorageError):
             for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
-                if not stored or not _is_deleted(stored, bucket := store.buckets.of(name), now_ms):
+                if not stored or not _is_deleted(stored, bucket := store.buckets.of_record(name), now_ms):
                     continue
                 cleared_at = cleared_at_of(stored, bucket.flushed_at, now_ms)
                 for page in self._pages(digest, bucket):

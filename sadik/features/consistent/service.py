@@ -302,7 +302,9 @@ class StrongService(Feature):
         for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
                 # The space is 0 if the record is too damaged to tell its bucket.
-                if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
+                if entry.value is None and (
+                    not entry.space or bucket.hard_state.bucket.owns_space(entry.space)
+                ):
                     bucket.mark_unverified(bucket.hard_state.partition_of(digest))
 
     def on_old_disk(self, *, is_backup: bool) -> None:

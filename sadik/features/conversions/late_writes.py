@@ -82,7 +82,7 @@ def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> 
     """Yield the records that this node holds as a primary, and then those that it holds as a fallback."""
     # Skip the scan if the flush hides everything. The two values bound the timestamps that this node has
     # written since its start, and before it.
-    is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest())
+    is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest_before_start())
     for space in () if is_flushed else (bucket.space, bucket.space | ELEMENTS):
         after = b""
         while page := core.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):

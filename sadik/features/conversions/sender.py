@@ -108,7 +108,7 @@ class CopySender:
         ]
         self.sent = self.checked = self.timestamp_max = 0
         self._loses_siblings = target.is_strong and not source.is_strong
-        self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
+        self._resolve = partial(store.buckets.resolvers.try_resolve, source)
         # Both passes must choose the same sibling, so they use the same time for expiry.
         self._now_ms = store.clock.wall_ms()
         # By digest, the names of the changed records that are not sent yet. The store adds each write and
@@ -216,7 +216,7 @@ class CopySender:
     def _read(self, ranges: Ranges, scale: int = 1) -> PackedScan:
         """Read the first page of the source in some ranges. ``scale`` multiplies the page size."""
         engine = self._store.engine
-        others = [space for space in engine.spaces() if not self._source.has(space)]
+        others = [space for space in engine.spaces() if not self._source.owns_space(space)]
         page = pages.read_page(engine, ranges, scale * PAGE_KEYS, scale * PAGE_BYTES, others)
         if page.unreadable:
             self._store.check_losses()

@@ -118,12 +118,14 @@ class KeyEvents:
         # ``next_expiry`` is the earliest expiry of any value in the record, or -1 for none.
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
-        bucket, key_end = self._store.buckets.of(entry.name), key_bytes(entry.name)
+        bucket, key_end = self._store.buckets.of_record(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : key_end]
         # A record in another space was flushed, or belongs to a conversion's copy, so no client sees it end.
         # In a strongly consistent bucket only the leader expires keys, and followers merely store its
         # deletes.
-        if not bucket.has(entry.space) or (bucket.is_strong and not self.announcer.coordinates(bucket, key)):
+        if not bucket.owns_space(entry.space) or (
+            bucket.is_strong and not self.announcer.coordinates(bucket, key)
+        ):
             return None
         # An element's name continues after that of its key.
         if key_end < len(entry.name):

@@ -226,7 +226,7 @@ class Administration:
             members.revert()
         if abandons and not members.state.layout.is_settled:
             lost = members.absent() if force else ()
-            await abandon_rebalancing(members, self._buckets.copies(), lost, self._timeout_ms)
+            await abandon_rebalancing(members, self._buckets.replica_counts(), lost, self._timeout_ms)
             await self._sync_layout()
         return await self.plan()
 
@@ -417,7 +417,7 @@ class Administration:
         down = {node for node, up in zip(view.nodes, view.up, strict=True) if not up}
         if plan.refusal or not down:
             return plan
-        changes = changes_of(plan.after, self._buckets.copies())
+        changes = changes_of(plan.after, self._buckets.replica_counts())
         waits = [
             f"node {node} is down, and gets its data once it is back"
             for node in sorted({*map(node_of, down)} & set(plan.receives))

@@ -212,7 +212,7 @@ class Bucket:
         timestamps: The timestamps of the individual properties (``merging.py``).
         resized: ``Layout.mark`` of the layout that last changed N; 0 if none has.
         newest: An upper bound of the timestamps that this node has written to it since its start.
-            ``BucketRegistry.newest`` bounds the earlier ones.
+            ``BucketRegistry.newest_before_start`` bounds the earlier ones.
         rule: The encoded placement of its keys (``KeyPlacement.rule``).
         hasher: The cluster's hash function; None for BLAKE3.
         is_strong: It is strongly consistent (the property ``consistent``). Its space then never changes, and
@@ -310,7 +310,7 @@ class Bucket:
         """Whether a conversion of this bucket is in progress."""
         return self.conversion is not None and self.conversion.phase != ConversionPhase.OVER
 
-    def has(self, space: int) -> bool:
+    def owns_space(self, space: int) -> bool:
         """Whether a space holds this bucket's keys or their elements."""
         return space & ~ELEMENTS == self.space
 

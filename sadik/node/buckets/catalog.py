@@ -81,7 +81,7 @@ class BucketCatalog:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
 
-    def of(self, name: bytes) -> Bucket:
+    def of_record(self, name: bytes) -> Bucket:
         """Return the bucket of a record, given the record's full name."""
         return self.get(name[1 : 1 + name[0]])
 
@@ -118,11 +118,14 @@ class BucketCatalog:
             self._distinct_properties = {bucket.properties for bucket in self.by_name.values()}
         return self._distinct_properties
 
-    def copies(self, space: int = 0) -> set[Copies]:
-        """Return the N of the bucket in a space, or without such a bucket every N in use and the default."""
-        if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
-            return {owner.properties.n}
+    def replica_counts(self) -> set[Copies]:
+        """Return every N that some bucket has, and the default N."""
         return {properties.n for properties in self.distinct_properties()} | {DEFAULTS.n}
+
+    def replica_counts_of(self, space: int) -> set[Copies]:
+        """Return each N that a record in a space may have: its bucket's, or any if the space is unknown."""
+        bucket = self._by_space.get(space & ~ELEMENTS)
+        return self.replica_counts() if bucket is None else {bucket.properties.n}
 
     def staged_form(self, name: bytes) -> Bucket:
         """Return a bucket as it will be after the switch to its conversion's staged copy.

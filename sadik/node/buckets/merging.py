@@ -56,7 +56,7 @@ def named_properties(
     return tuple(name for name in before if name in explicit or before[name] != after[name])
 
 
-def completed(known: BucketProperties, properties: BucketProperties) -> BucketProperties:
+def with_sticky_properties(known: BucketProperties, properties: BucketProperties) -> BucketProperties:
     """Fill in the properties that keep their ``known`` values when a change leaves them unset.
 
     A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
@@ -106,7 +106,7 @@ def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, l
     return replace(properties, **{name: getattr(DEFAULTS, name) for name in names}), names
 
 
-def overlaid(
+def with_fields_from(
     current: BucketProperties, wanted: BucketProperties, fields: Collection[str]
 ) -> BucketProperties:
     """Take some fields from ``wanted``, and all others from ``current``."""

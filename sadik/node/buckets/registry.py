@@ -79,8 +79,8 @@ class BucketRegistry(BucketCatalog):
         on_use: Reports accesses to a cache. It is called with the bucket, the digests of the keys, whether
             some are written, and whether they come from another replica.
         resolvers: Reduces siblings to one value.
-        newest: Returns a timestamp that no value from before this start exceeds. By default it is above all
-            timestamps.
+        newest_before_start: Returns a timestamp that no value from before this start exceeds. By default it
+            is above all timestamps.
     """
 
     name: Final = "buckets"
@@ -93,7 +93,7 @@ class BucketRegistry(BucketCatalog):
         node: str = "",
         retire: Callable[[int, Copies], None] | None = None,
         retiring: Collection[int] = (),
-        newest: Callable[[], int] = lambda: 1 << 64,
+        newest_before_start: Callable[[], int] = lambda: 1 << 64,
     ) -> None:
         super().__init__(placement or KeyPlacement())
         self.on_change: Listeners[[bytes]] = Listeners()
@@ -101,7 +101,7 @@ class BucketRegistry(BucketCatalog):
         self.before_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.retire = retire or (lambda space, n: engine.retire(space))
-        self.retiring, self.newest = retiring, newest
+        self.retiring, self.newest_before_start = retiring, newest_before_start
         self._engine = engine
         self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
         self.resolvers = Resolvers(node)
@@ -243,7 +243,7 @@ class BucketRegistry(BucketCatalog):
         if timestamp <= bucket.flushed_at or bucket.is_strong:
             return 0
         # These two bound the timestamps written since this start, and those written before it.
-        if not bucket.stored or timestamp >= max(bucket.newest, self.newest()):
+        if not bucket.stored or timestamp >= max(bucket.newest, self.newest_before_start()):
             return self.truncate(name, timestamp)
         previous = bucket.flushed_at
         bucket.flushed_at = timestamp
@@ -273,14 +273,14 @@ class BucketRegistry(BucketCatalog):
             InvalidRequest: A property out of range.
             LimitReached, StorageError: As ``for_write``.
         """
-        properties = merging.normalized(self.completed(name, properties))
+        properties = merging.normalized(self.with_sticky_properties(name, properties))
         check_properties(properties)
         bucket = self.for_write(name)
         if named is None:
             named = merging.named_properties(bucket.properties, properties)
         fields = merging.fields_of(named)
         properties, overruled = merging.without_conflicts(
-            merging.overlaid(bucket.properties, properties, fields)
+            merging.with_fields_from(bucket.properties, properties, fields)
         )
         attributes["timestamps"] = bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled)
         # A merge prefers the strongly consistent side at equal `life`. So without this increment, gossip
@@ -290,9 +290,9 @@ class BucketRegistry(BucketCatalog):
             bucket, properties=properties, stamp=max(timestamp, bucket.stamp + 1), **attributes
         )
 
-    def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
-        """Fill in the properties that a change of this bucket leaves unset (``merging.completed``)."""
-        return merging.completed(self.get(name).properties, properties)
+    def with_sticky_properties(self, name: bytes, properties: BucketProperties) -> BucketProperties:
+        """Fill in the properties that keep their values if a change of this bucket leaves them unset."""
+        return merging.with_sticky_properties(self.get(name).properties, properties)
 
     def remove(self, name: bytes, timestamp: int, **attributes: Any) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.

@@ -44,7 +44,7 @@ class Resolvers:
             return None
         return self._call(name, [value.payload for value in values])
 
-    def resolve_or_none(self, bucket: Bucket, payloads: list[bytes]) -> bytes | None:
+    def try_resolve(self, bucket: Bucket, payloads: list[bytes]) -> bytes | None:
         """Reduce siblings to one value; None with the default resolver, or if the resolver fails."""
         with suppress(InvalidRequest):
             return self._call(name, payloads) if (name := bucket.properties.resolver) else None

@@ -55,7 +55,7 @@ class ContextOperations:
         """
         name, digest = batch.name(index), batch.digest(index)
         span = batch.spans[0]
-        bucket = span.bucket if index < span.stop else self._store.buckets.of(name)
+        bucket = span.bucket if index < span.stop else self._store.buckets.of_record(name)
         if stored and bucket.lww:
             # A merge of several replicas' version sets may have siblings, which this bucket never shows.
             stored = versions.keep_newest(stored)

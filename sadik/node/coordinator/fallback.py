@@ -195,7 +195,7 @@ class FallbackCoordinator(DotSource):
 
     def merge(self, item: Item, view: View) -> None:
         """Merge another fallback's version set into the hints, unless their store is full or failing."""
-        bucket = self._store.buckets.of(item[1])
+        bucket = self._store.buckets.of_record(item[1])
         with suppress(StorageError, LimitReached):
             self._store_hint(view, *item, view.targets(bucket.properties.n, bucket.name))
 

@@ -46,7 +46,7 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import KEY_DIGEST_BYTES
-from sadik.node.health import NodeHealth, is_refusal
+from sadik.node.health import NodeHealth, may_retry_elsewhere
 from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
@@ -316,13 +316,13 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
 def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
     """Give AGAIN to the operations that ``node`` refused to coordinate, if another replica can do so.
 
-    Only errors that certainly had no effect qualify (``is_refusal``). Any other write could apply twice.
+    Only errors that certainly had no effect qualify, because any other write could apply twice.
 
     Args:
         index: The indices of the operations that ``node`` was to coordinate, as a list or as packed int32.
     """
     asked = memoryview(index).cast("i") if isinstance(index, bytes) else index
-    refused = [i for i in asked if i in batch.errors and is_refusal(batch.errors[i])]
+    refused = [i for i in asked if i in batch.errors and may_retry_elsewhere(batch.errors[i])]
     # Only the leader can run an operation on a strongly consistent bucket.
     strong = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_strong]
     refused = [i for i in refused if not any(i in span for span in strong)]

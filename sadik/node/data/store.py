@@ -101,7 +101,7 @@ class Store(BatchStore):
         # The merge kernel sets ``due`` to 0 for a revived collection, and to now for a hidden one.
         due = memoryview(batch.due).cast("q")[: batch.count].tolist()
         for i in [i for i, due_ms in enumerate(due) if due_ms == 0]:
-            self.on_gap(self.buckets.of(batch.name(i)).name)
+            self.on_gap(self.buckets.of_record(batch.name(i)).name)
         if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
             self.on_ended(ended)
 
@@ -111,7 +111,7 @@ class Store(BatchStore):
         A fallback never learns of such a delete.
         """
         if keys := {name[:end]: None for name in names if (end := key_bytes(name)) < len(name)}:
-            self.on_ended([digest_in(self.buckets.of(key), key) for key in keys])
+            self.on_ended([digest_in(self.buckets.of_record(key), key) for key in keys])
 
     def merge_items(self, items: Sequence[Item]) -> bytearray:
         """Merge each (digest, name, set), and return the statuses. Raises like ``merge``."""
@@ -236,7 +236,9 @@ class Store(BatchStore):
             return
         digests, groups = [entry.digest for entry in entries], by_space(entries)
         removals = [
-            self.trees.prepare_removal(self.buckets.of(group[0].name).properties.n, *fingerprints_of(group))
+            self.trees.prepare_removal(
+                self.buckets.of_record(group[0].name).properties.n, *fingerprints_of(group)
+            )
             for group in groups.values()
             if self.trees is not None
         ]

@@ -64,7 +64,7 @@ def covered_bucket(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket |
     if entry.value is None or not entry.name:
         return None
     bucket = buckets(bucket_of(entry.name))
-    return bucket if bucket.has(entry.space) and not bucket.is_strong else None
+    return bucket if bucket.owns_space(entry.space) and not bucket.is_strong else None
 
 
 @dataclass(frozen=True, slots=True)

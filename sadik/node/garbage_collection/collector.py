@@ -317,8 +317,8 @@ class Collector:
 
     def _with_buckets(self, entries: Iterable[Entry]) -> list[tuple[Entry, Bucket]]:
         """Pair entries with their buckets, without unreadable records and those in retired spaces."""
-        pairs = [(entry, self._store.buckets.of(entry.name)) for entry in entries if entry.name]
-        return [(entry, bucket) for entry, bucket in pairs if entry.value and bucket.has(entry.space)]
+        pairs = [(entry, self._store.buckets.of_record(entry.name)) for entry in entries if entry.name]
+        return [(entry, bucket) for entry, bucket in pairs if entry.value and bucket.owns_space(entry.space)]
 
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
         """Return True if the full scan should leave a record as it is."""
@@ -347,7 +347,7 @@ class Collector:
         Args:
             by_age: Purge by age alone, as if no node had ever been down.
         """
-        bucket, census = self._store.buckets.of(name), self._store.census
+        bucket, census = self._store.buckets.of_record(name), self._store.census
         if census is not None and census.may_purge((digest_in(bucket, name), name, stored), census.proven):
             return b""
         return self._prune_set(bucket, name, stored, versions.decode(stored), self._clock.wall_ms(), by_age)
@@ -398,7 +398,7 @@ class Collector:
         """
         # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
         cut = 1 + entry.name[0]
-        bucket = self._store.buckets.of(entry.name)
+        bucket = self._store.buckets.of_record(entry.name)
         record = Record(
             bucket=bucket.name,
             key=entry.name[cut + 2 :],

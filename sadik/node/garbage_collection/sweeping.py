@@ -93,11 +93,11 @@ class TombstoneSweeper:
         )
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
-            bucket = self._store.buckets.of(entries[0].name)
+            bucket = self._store.buckets.of_record(entries[0].name)
             # A space that the bucket no longer has was flushed, and is discarded as a whole.
-            if bucket.has(space) and bucket.is_strong:
+            if bucket.owns_space(space) and bucket.is_strong:
                 self._to_leaders(entries, now_ms)
-            elif bucket.has(space):
+            elif bucket.owns_space(space):
                 gone += self._purgeable(entries, bucket)
         self._store.remove(gone)
         self.removed += len(gone)

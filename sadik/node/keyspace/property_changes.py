@@ -81,7 +81,7 @@ class PropertyChanges:
                 }
                 if not changes:
                     return
-            properties = self._buckets.completed(bucket, with_changes(known.properties, changes))
+            properties = self._buckets.with_sticky_properties(bucket, with_changes(known.properties, changes))
             named = named_properties(known.properties, properties, changes)
             await self._apply(bucket, PropertyChange(properties, named, only_unset))
 
@@ -91,7 +91,7 @@ class PropertyChanges:
         Some properties keep their value if left unset (``node/buckets/merging.py``, ``completed``).
         """
         async with self._members.changing(self._buckets, bucket):
-            properties = self._buckets.completed(bucket, properties)
+            properties = self._buckets.with_sticky_properties(bucket, properties)
             named = named_properties(self._buckets.properties(bucket), properties)
             await self._apply(bucket, PropertyChange(properties, named))
 

@@ -139,7 +139,7 @@ class ProofParticipant:
 
         def is_outdated(item: Item) -> bool:
             key_digest, name, stored = item
-            bucket, view = self._store.buckets.of(name), members.view
+            bucket, view = self._store.buckets.of_record(name), members.view
             # A tombstone for a record at or above the cutoff would still exist, and wins the merge.
             if versions.timestamp_max(stored) >= self.purges.cluster_cutoff(
                 bucket, evicted.get(bucket.name, 0)
@@ -159,7 +159,9 @@ class ProofParticipant:
         """
         damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
         is_damaged = np.array([node in damaged for node in view.nodes])
-        primaries = [view.targets(n).primaries for n in self._store.buckets.copies()] if damaged else []
+        primaries = (
+            [view.targets(n).primaries for n in self._store.buckets.replica_counts()] if damaged else []
+        )
         return sorted(damaged) if any(is_damaged[table].all(axis=1).any() for table in primaries) else []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:

@@ -176,7 +176,7 @@ class PartitionCleanup:
                     continue
                 # The N of the record's bucket, or of all buckets if its space is unknown. A node that is no
                 # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
-                known = self._store.buckets.copies(entry.space)
+                known = self._store.buckets.replica_counts_of(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
                     engine.remove(entry.digest)
                 else:

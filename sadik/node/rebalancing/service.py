@@ -233,7 +233,7 @@ class RebalancingService(BackgroundWorker):
 
     def _changes(self, layout: Layout) -> list[CopiesChange]:
         """Return the old and new N of each group of buckets that this layout may have to copy."""
-        return changes_of(layout, self._buckets.copies())
+        return changes_of(layout, self._buckets.replica_counts())
 
     def _incomplete_nodes(self, layout: Layout) -> list[NodeId]:
         """The nodes that have not fetched all of their new partitions yet."""
@@ -468,7 +468,7 @@ class RebalancingService(BackgroundWorker):
         check only the partitions that this node holds for no bucket.
         """
         view, is_done = self._members.view, True
-        copies = sorted(self._buckets.copies(), key=in_order)
+        copies = sorted(self._buckets.replica_counts(), key=in_order)
         # By N, a mask of the partitions of which this node is not a replica.
         foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
         foreign_for_all = np.all([*foreign_by_n.values()], axis=0)

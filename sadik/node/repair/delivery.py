@@ -63,7 +63,7 @@ class RecordDelivery:
         # bucket has become strongly consistent, or if a new `generation` has given the key another digest.
         # They would block tombstone purging until they expire, so report them as delivered. A sealed bucket
         # is about to switch generations, so a mismatch is not final yet.
-        buckets = [self._store.buckets.of(name) for _, name, _ in items]
+        buckets = [self._store.buckets.of_record(name) for _, name, _ in items]
         return bytes(
             0
             if bucket.is_strong

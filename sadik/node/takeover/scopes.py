@@ -81,7 +81,7 @@ def is_last_primary(view: View, demoted: Collection[NodeId], me: NodeId, buckets
     if len(view.nodes) <= len(demoted) + 1 or not view.layout.is_settled:
         return True
     is_out = mask_of(view.nodes, {*demoted, me})
-    tables = [view.targets(copies).primaries for copies in buckets.copies()]
+    tables = [view.targets(copies).primaries for copies in buckets.replica_counts()]
     return any(
         is_out[primaries[(primaries == view.me).any(axis=1)]].all(axis=1).any() for primaries in tables
     )

@@ -167,7 +167,7 @@ class StrongBucketChecks:
         for name, bucket in buckets.items():
             hard_state = bucket.hard_state
             for entry in entries_of(hard_state.store.engine):
-                if hard_state.bucket.has(entry.space):
+                if hard_state.bucket.owns_space(entry.space):
                     record_id = hard_state.partition_of(entry.digest), entry.digest
                     held.setdefault(record_id, {})[name] = entry.value
         for (partition, digest), values in held.items():

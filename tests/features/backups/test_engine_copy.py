@@ -37,7 +37,7 @@ def run(place: Path, test: Callable[[World, Checkpoints, SqliteEngine], Awaitabl
                     clock=world.clock,
                     entropy=SeededEntropy(1),
                     worker=world.worker,
-                    throttle=Throttle(world.node.admission),
+                    throttle=Throttle(world.node.throttle_controller),
                 )
                 await test(world, service, engine)
                 assert engine.change_watchers == []

@@ -77,7 +77,9 @@ async def cache_on(
         nodes, **{"engine": "log", "has_limits": True, "peers": HEARTBEATS, **options}
     ) as cluster:
         cluster.connect("n1")
-        await cluster.wait_until(lambda: all(life.node.moves.is_over() for life in cluster.lives.values()))
+        await cluster.wait_until(
+            lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values())
+        )
         properties = BucketProperties(evict=True, bytes_max=LIMIT, together=together, eviction=policy)
         await cluster.node("n1").bucket_changes.set_properties(BUCKET, properties)
         await cluster.wait_until(lambda: all(life.node.buckets.caches for life in cluster.lives.values()))

@@ -153,7 +153,7 @@ def test_a_late_hint_brings_no_older_value_back() -> None:
         async with cache_on(4) as cache:
             one = cache.one
             first, _, third, fallback = one.preference(b"k")
-            await one.node(fallback).replay.stop()
+            await one.node(fallback).handoff.stop()
             await one.isolate(third)
             await one.set(first, b"k", b"old", w=3)
             await one.heal()
@@ -201,7 +201,7 @@ def test_a_node_joins_a_full_cache() -> None:
             await administration.commit(staged["version"], force=False)
             await cache.fill(1, "GET hot")
             await cache.one.wait_until(
-                lambda: all(it.node.moves.is_over() for it in cache.one.lives.values())
+                lambda: all(it.node.rebalancing.is_over() for it in cache.one.lives.values())
             )
             await cache.one.pass_s(2)
             assert await cache.fill(2, "GET hot") < 1.2

@@ -84,7 +84,7 @@ def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
         async with cache_on(4) as cache:
             evictor, state = await stopped(cache)
             for is_over in (False, True):
-                state.partition_fraction, evictor._core.moves.is_over = 1.0, is_over.__bool__
+                state.partition_fraction, evictor._core.rebalancing.is_over = 1.0, is_over.__bool__
                 evictor._compute_share(state)
                 assert (state.share < LIMIT) == is_over
 

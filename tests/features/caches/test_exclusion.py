@@ -35,7 +35,7 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             )
             with pytest.raises(Unavailable, match="has hints"):
                 exclusions.check(exclusion)
-            node.exchange.note_gap(BUCKET)
+            node.anti_entropy.note_gap(BUCKET)
             with pytest.raises(Unavailable, match="cannot exclude"):
                 exclusions.check(exclusion)
             assert one.node("n3").evictor.exclusions.absent() == ""
@@ -142,7 +142,7 @@ def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home
             for name in ("n1", "n3"):
                 cluster.deafen(name)
             assert (await cluster.set("n2", b"k", b"v", bucket=b"local")).ok
-            node.exchange._run_round = AsyncMock()
+            node.anti_entropy._run_round = AsyncMock()
             node.evictor.exclusions.drop_copies([BUCKET])
             await cluster.pass_s(0.2)
             assert [life.node.batches.routes.refilling for life in cluster.lives.values()] == [{"n2"}] * 3

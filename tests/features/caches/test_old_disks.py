@@ -135,7 +135,7 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
             replicas.send_notice = lambda node, history: told.append(sorted(history.complete))
             replicas._send_history(["n4"])
             for name in ("n2", "n1"):
-                one.node(name).exchange.is_empty = True
+                one.node(name).anti_entropy.is_empty = True
                 await one.pass_s(0.15)
                 replicas._send_history(["n4"])
             assert told == [["n1", "n2", "n3"], ["n1"], []]
@@ -168,7 +168,7 @@ def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
         async with cache_on(4) as cache:
             one = cache.one
             first, _, third, fallback = one.preference(b"k")
-            await one.node(fallback).replay.stop()
+            await one.node(fallback).handoff.stop()
             await one.isolate(third)
             await one.set(first, b"k", b"old", w=3)
             await one.heal()

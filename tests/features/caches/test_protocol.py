@@ -88,14 +88,14 @@ def test_tombstones_stay_after_a_fault(fault):
                 await one.restart("n3")
                 assert (replicas.has_purgeable_lots, pending(cache)) == (False, 0)
             elif fault == "hint":
-                await other.replay.stop()
+                await other.handoff.stop()
                 other.hints.add_sets("n3", [(one.digest(b"k"), NAME, old)])
                 with pytest.raises(Unavailable, match="has hints"):
                     await one.node("n1").barrier.probe(["n2"], 100)
             elif fault == "broken link":
                 await one.isolate("n2", "n3")
             elif fault == "move":
-                other.evictor._core.moves.is_over = lambda: False
+                other.evictor._core.rebalancing.is_over = lambda: False
                 assert other.evictor._protocol.are_all_replicas_up
                 other.members.present = lambda: {*one.names, "former"}
             await replicas.run_purge_round()

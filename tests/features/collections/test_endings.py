@@ -181,7 +181,7 @@ def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_anothe
             await nodes.pass_s(10)
             assert stored_elements(nodes, "n2") == stored_elements(nodes, "n3") == 0
             await nodes.heal()
-            await nodes.wait_until(lambda: not nodes.node("n2").exchange.is_complete, "n2 is behind")
+            await nodes.wait_until(lambda: not nodes.node("n2").anti_entropy.is_complete, "n2 is behind")
             await wait_for_can_stop(nodes, "n1")
             await nodes.terminate("n1")
             assert await lengths(nodes.caller("n2")) == dict.fromkeys(ADDS, 5)

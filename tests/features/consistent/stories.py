@@ -136,7 +136,9 @@ def records_at(one, name):
     """The version sets that a node stores of the bucket, by digest."""
     node, found, after = one.node(name), {}, b""
     while page := node.engine.scan(after, EVERYTHING, 512):
-        found |= {entry.digest: entry.value for entry in page if node.buckets.get(BUCKET).has(entry.space)}
+        found |= {
+            entry.digest: entry.value for entry in page if node.buckets.get(BUCKET).owns_space(entry.space)
+        }
         after = page[-1].digest
     return found
 

@@ -93,10 +93,10 @@ def test_an_increment_right_after_the_switch_does_not_replace_the_late_ones():
             await write_alone(cluster, [b"INCRBY sum 5"])
             await convert(cluster, together=True)
             node = cluster.node("n1")
-            await node.replay.stop()
+            await node.handoff.stop()
             node.buckets.merge(cluster.node("n2").buckets.export())
             await write_alone(cluster, [b"INCR sum"])
-            node.replay.start()
+            node.handoff.start()
             await bring_back(cluster)
             assert await ask(cluster, "n3", b"GET sum") == b"6"
 

@@ -82,7 +82,7 @@ async def write_keys(cluster: Cluster, name: str, count: int = 50) -> list[bytes
 async def begin_slowly(nodes, driver="n1", bytes_per_second=20_000, **properties):
     """Begin a conversion that takes some seconds. Returns its future once the members copy."""
     for name in nodes.lives:
-        nodes.node(name).moves.limit(bytes_per_second)
+        nodes.node(name).rebalancing.limit(bytes_per_second)
     converting = asyncio.ensure_future(set_properties(nodes.caller(driver), **properties))
     await nodes.wait_until(lambda: all(nodes.node(name).buckets.staged_spaces() for name in nodes.lives))
     await nodes.pass_s(0.1)

@@ -17,7 +17,7 @@ async def fill(nodes, bucket, keys=KEYS, **properties):
     await nodes.pass_s(0.5)
     replies = await nodes.answer(nodes.submit("n1", [(SET, key, b"v") for key in keys], bucket=bucket))
     assert all(reply.ok for reply in replies)
-    await nodes.wait_until(lambda: all(life.node.moves.is_over() for life in nodes.lives.values()))
+    await nodes.wait_until(lambda: all(life.node.rebalancing.is_over() for life in nodes.lives.values()))
     await nodes.pass_s(0.1)
 
 
@@ -97,7 +97,7 @@ def test_the_count_is_exact_at_every_step_of_a_rebalancing(change):
             node = nodes.node("n1")
             plan = await node.administration.stage({"node": "n5", **change})
             await node.administration.commit(plan["version"], force=False)
-            while not node.moves.is_over():
+            while not node.rebalancing.is_over():
                 assert await node.keyspace.count(b"0") == len(KEYS)
                 await nodes.pass_s(0.1)
 

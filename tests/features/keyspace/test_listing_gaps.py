@@ -46,7 +46,7 @@ def test_a_node_with_a_new_disk_lists_the_keys_of_the_other_replicas():
             await nodes.kill("n3")
             node = await nodes.restart("n3", files=SimFiles())
             # A node that joins by a seed finds this out by itself.
-            node.exchange.is_empty = True
+            node.anti_entropy.is_empty = True
             assert sorted(await nodes.caller("n3")("KEYS", "*")) == KEYS
             assert node.keyspace.keys_here(BUCKET) == 0
             reply = await set_properties(nodes.caller("n1"), together=True)
@@ -87,7 +87,7 @@ def test_an_export_fails_if_all_live_replicas_have_lost_data():
         async with serving(3, "plain") as nodes:
             await write(nodes.caller("n1"))
             for name in nodes.names:
-                nodes.node(name).exchange.is_empty = True
+                nodes.node(name).anti_entropy.is_empty = True
             with pytest.raises(Unavailable, match="have lost data"):
                 await lines_at(nodes, "n1").page(BUCKET, 0)
 

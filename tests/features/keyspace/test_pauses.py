@@ -91,8 +91,8 @@ async def test_a_hand_over_repairs_first_and_resumes_with_the_new_properties():
 async def test_a_failed_hand_over_names_the_node_and_leaves_nothing_paused(reason):
     async with three_sites() as one:
         late = one.node("n2")
-        late.exchange.compare_with_live = AsyncMock(return_value=reason != "anti-entropy")
-        await late.replay.stop()
+        late.anti_entropy.compare_with_live = AsyncMock(return_value=reason != "anti-entropy")
+        await late.handoff.stop()
         late.hints.add_sets("n3", [item_of(1, version(b"v"))])
         between_attempts = []
         one.loop.call_later(0.5, lambda: between_attempts.extend(paused(one)))

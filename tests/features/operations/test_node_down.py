@@ -33,7 +33,7 @@ def test_an_empty_bucket_is_converted_and_later_removed_without_a_node(count, ki
             changes, client = cluster.node("n2").bucket_changes, cluster.connect("n3")
             await changes.set_properties(BUCKET, BucketProperties(**{kind: True}))
             assert {await client.call(b"SET", key, key) for key in KEYS} == {b"+OK\r\n"}
-            assert all(life.node.exchange.is_complete for life in cluster.lives.values())
+            assert all(life.node.anti_entropy.is_complete for life in cluster.lives.values())
             await cluster.restart("n1")
             await cluster.pass_s(15)
             cluster.crash("n3")

@@ -52,7 +52,7 @@ def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
                 await overview.limit(0)
             assert missed.value.maybe_applied
             assert overview.takes_ms(1 << 30) == free_ms
-            assert cluster.node("n3").moves.statistics().bytes_per_second_max == 1000
+            assert cluster.node("n3").rebalancing.statistics().bytes_per_second_max == 1000
             await cluster.heal()
 
     run(scenario())
@@ -65,6 +65,6 @@ def test_question_that_is_none_changes_nothing() -> None:
             for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
                 with pytest.raises(ProtocolError, match="cannot decode RebalancingRequest"):
                     overview._endpoint._serve(N2, payload)
-            assert cluster.node("n1").moves.statistics().bytes_per_second_max == 0
+            assert cluster.node("n1").rebalancing.statistics().bytes_per_second_max == 0
 
     run(scenario())

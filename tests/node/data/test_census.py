@@ -7,7 +7,7 @@ import pytest
 from sadik.kernels import typed, versions
 from sadik.node.data.census import Census, marked_foreign
 from sadik.node.purging.partial import PartialProofs
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import HandClock
 from tests.network import run
@@ -16,7 +16,7 @@ from tests.node.store import add, put, record_of, store_of
 
 
 def census_of(store) -> Census:
-    proofs = PartialProofs(store, None, None, None, Throttle(AdmissionController(store.clock, lambda: 0)))
+    proofs = PartialProofs(store, None, None, None, Throttle(ThrottleController(store.clock, lambda: 0)))
     assert run(proofs.take_census())
     return proofs.census
 

@@ -84,7 +84,7 @@ def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after
     not known as newer than a flush that another node had made before.
     """
     engine, store = run(tmp_path, NOON)
-    store.buckets.newest = lambda: store.bound.at_start
+    store.buckets.newest_before_start = lambda: store.bound.at_start
     ahead = timestamp_at(NOON + 3_600_000)
     store.buckets.truncate(b"0", ahead)
     for payload in (b"one", b"two", b"three"):

@@ -159,7 +159,7 @@ async def test_a_failback_needs_anti_entropy_with_all_nodes_that_run(mishap):
     async with marked_cluster() as nodes:
         await nodes.isolate("n4")
         await nodes.pass_s(0.5)
-        nodes.node("n1").exchange.compare_with_live = compare
+        nodes.node("n1").anti_entropy.compare_with_live = compare
         with pytest.raises(Unavailable, match="anti-entropy"):
             async with hand_over(nodes):
                 pass

@@ -43,7 +43,7 @@ def test_a_proof_is_made_while_clients_write_one_key_without_a_pause():
                 if node.store.proven > began:
                     break
             assert node.store.proven > began
-            assert node.exchange.statistics().total.keys_compared
+            assert node.anti_entropy.statistics().total.keys_compared
 
     run(scenario())
 
@@ -72,7 +72,7 @@ def test_a_late_hint_brings_no_deleted_value_back():
             owner, *_, fallback = cluster.preference(key)
             assert (await cluster.set(owner, key, b"v", w=3)).ok
             (entry,) = entries_of(cluster.node(owner).engine)
-            await cluster.node(fallback).replay.stop()
+            await cluster.node(fallback).handoff.stop()
             cluster.node(fallback).hints.add_sets(owner, [(entry.digest, entry.name, entry.value)])
             assert await cluster.update(owner, key, lambda record: record.delete()) is None
             await cluster.pass_s(10)
@@ -255,7 +255,7 @@ def test_a_purge_by_age_is_remembered_after_a_restart():
             await call(cluster, "n1", "DEL k")
             seen = seen_by((await cluster.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
             await cluster.wait_until(
-                lambda: all(cluster.node(name).moves.is_over() for name in cluster.names), within_s=60
+                lambda: all(cluster.node(name).rebalancing.is_over() for name in cluster.names), within_s=60
             )
             await cluster.collect(7)
             assert holders(cluster, b"k") == []

@@ -30,7 +30,7 @@ class Takers:
 
     def equip(self, name: str) -> None:
         node = self.cluster.node(name)
-        source = node.copies
+        source = node.copy_source
         page = source.page
 
         def noted(request: CopyRequest, *reason: int) -> object:
@@ -41,12 +41,12 @@ class Takers:
         self.copies[name] = PartitionFetcher(
             me=NodeId(name),
             store=node.store,
-            local_replica=node.exchange._local_replica,
+            local_replica=node.anti_entropy._local_replica,
             sync=node.sync,
             peers=node.peers,
             throttle=node.rebalancing_throttle,
             clock=node.clock,
-            begin=node.exchange.begin,
+            begin=node.anti_entropy.begin,
         )
 
     def sources(self, name: str) -> dict[int, Sequence[NodeId]]:
@@ -140,7 +140,9 @@ class Writer:
         await self._one.pass_s(1)
         self._pause_s = 0.25
         lives = self._one.lives.values()
-        await self._one.wait_until(lambda: all(life.node.moves.is_over() for life in lives), within_s=15)
+        await self._one.wait_until(
+            lambda: all(life.node.rebalancing.is_over() for life in lives), within_s=15
+        )
         await self.stop()
 
     async def stop(self) -> None:

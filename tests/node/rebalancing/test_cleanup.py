@@ -36,7 +36,7 @@ class Giver:
             throttle=node.rebalancing_throttle,
             clock=node.clock,
             entropy=SeededEntropy(1),
-            layout=lambda: self.layout or node.exchange.begin().layout,
+            layout=lambda: self.layout or node.anti_entropy.begin().layout,
             before_removal=node.fallback.copy_into_hints,
         )
         view = node.members.view
@@ -197,7 +197,7 @@ def test_an_owner_that_takes_things_and_does_not_answer_holds_up_nothing_for_lon
             for key in giver.keys:
                 made.put("n1", key, b"", TWO)
                 made.put("n2", key, b"", TWO)
-            await giver.node.moves.stop()
+            await giver.node.rebalancing.stop()
             peers = made.node("n1").peers
             send, silenced = peers.send, (Kind.SETS | REPLY, Kind.REPAIRS | REPLY)
             peers.send = lambda node, kind, *rest: kind in silenced or send(node, kind, *rest)

@@ -109,7 +109,7 @@ def test_requests_out_of_bounds_are_refused() -> None:
             node = made.node("n1")
             for partitions in ([], [16], [2, 1], [1, 1]):
                 with pytest.raises(ProtocolError):
-                    node.copies.page(CopyRequest(2, pack(partitions, 2), b""))
+                    node.copy_source.page(CopyRequest(2, pack(partitions, 2), b""))
             for payload in (b"", b"\x93\x00\xc4\x00\xc4\x00", b"\x93\x02\xc4\x00\xc4\x01a"):
                 with pytest.raises(ProtocolError):
                     decode_request(payload)

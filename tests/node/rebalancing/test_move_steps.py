@@ -14,7 +14,7 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
 from sadik.node.rebalancing.copying import CopyProgress
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
 from tests.members.layouts import layout_of, nodes_of
@@ -45,7 +45,7 @@ class Mover:
             buckets=self.buckets,
             fetcher=self.fetcher,
             cleanup=Mock(progress=CleanupProgress(), clean_up=self.clean_up),
-            throttle=Throttle(AdmissionController(clock, lambda: 0)),
+            throttle=Throttle(ThrottleController(clock, lambda: 0)),
             oldest_view=lambda: self.oldest_view,
             sync_layout=self.sync_layout,
             live_bytes=lambda: 8000,

@@ -144,16 +144,16 @@ def misplaced(cluster: Cluster) -> list[str]:
         while page := node.engine.scan(after, b"\xff" * 16, 512):
             after = page[-1].digest
             for entry in page:
-                bucket = node.buckets.of(entry.name)
+                bucket = node.buckets.of_record(entry.name)
                 assert entry.value is not None
                 # Beside them a node may keep more that the last flush has hidden.
-                seen = above(bytes(entry.value), bucket.flushed_at) if bucket.has(entry.space) else b""
+                seen = above(bytes(entry.value), bucket.flushed_at) if bucket.owns_space(entry.space) else b""
                 if seen:
                     values = held.setdefault((entry.digest, bytes(entry.name)), {})
                     values[name] = tuple(versions.decode(seen)[1])
     view, found = cluster.node("n1").members.view, []
     for (digest, address), values in held.items():
-        n = cluster.node("n1").buckets.of(address).properties.n
+        n = cluster.node("n1").buckets.of_record(address).properties.n
         partition = view.partition_of(digest)
         primaries = sorted(map(str, view.preference(partition, view.effective_n(n), copies=n)))
         if sorted(values) != primaries or len(set(values.values())) > 1:
@@ -180,7 +180,9 @@ async def story(seed: int) -> None:
             await during(cluster, it, rng)
         await cluster.pass_s(2)
         await cluster.wait_until(
-            lambda: all(life.node.moves.is_over() for life in cluster.lives.values()), "all is given back", 30
+            lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()),
+            "all is given back",
+            30,
         )
         await cluster.wait_until(cluster.no_hints, "all hints are delivered")
         assert misplaced(cluster) == []

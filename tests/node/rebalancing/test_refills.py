@@ -30,7 +30,7 @@ async def wipe(nodes, name):
     await nodes.kill(name)
     node = await nodes.restart(name, files=SimFiles())
     # A node that joins by a seed finds this out by itself.
-    node.exchange.is_empty = True
+    node.anti_entropy.is_empty = True
     return node
 
 
@@ -41,7 +41,7 @@ def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, mi
         async with serving(3, "plain") as nodes:
             await miss(nodes, missed)
             await nodes.repair(asker)
-            total = nodes.node(asker).exchange.statistics().total
+            total = nodes.node(asker).anti_entropy.statistics().total
             assert nodes.equal()
             assert total.keys_repaired == len(missed)
             assert total.keys_compared <= 512
@@ -55,7 +55,7 @@ def test_a_replica_that_has_missed_little_gets_only_that():
             await miss(nodes, range(0, COUNT, 20))
             await nodes.repair("n3")
             assert nodes.equal()
-            assert nodes.node("n3").moves.statistics().keys_received_total == 0
+            assert nodes.node("n3").rebalancing.statistics().keys_received_total == 0
 
     run(scenario())
 
@@ -65,8 +65,8 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
         async with serving(3, "plain") as nodes:
             await write(nodes, range(2 * COUNT))
             node = await wipe(nodes, "n3")
-            node.moves.limit(20_000)
-            node.exchange.repair(None)
+            node.rebalancing.limit(20_000)
+            node.anti_entropy.repair(None)
             await nodes.pass_s(2)
             assert 0 < node.keyspace.keys_here(BUCKET) < 2 * COUNT
             texts = [one["text"] for one in (await overview_of(nodes, "n3").document())["troubles"]]
@@ -76,11 +76,11 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
             )
             await nodes.kill("n3")
             node = await nodes.restart("n3", agreed=False)
-            assert not node.exchange.is_complete
-            await nodes.wait_until(lambda: node.exchange.is_complete)
+            assert not node.anti_entropy.is_complete
+            await nodes.wait_until(lambda: node.anti_entropy.is_complete)
             assert nodes.equal()
             await nodes.kill("n3")
-            assert (await nodes.restart("n3", agreed=False)).exchange.is_complete
+            assert (await nodes.restart("n3", agreed=False)).anti_entropy.is_complete
 
     run(scenario())
 
@@ -103,7 +103,7 @@ def test_a_write_that_only_one_replica_still_has_is_read(reader, written, read, 
             await nodes.cut_off("n2")
             await nodes.caller("n1")(*written.replace("#", key).split())
             await nodes.heal_behind("n2")
-            await nodes.node("n1").exchange.stop()
+            await nodes.node("n1").anti_entropy.stop()
             await wipe(nodes, "n3")
             await nodes.pass_s(0.01)
             assert not nodes.holds("n2", key.encode())

@@ -93,7 +93,7 @@ def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int
             await cluster.wait_until(lambda: not cluster.sees("n1", "n3"))
             await change_layout(cluster, {"action": "replace", "node": "n3", "with": "n4"})
             text = "start n3, or abandon data that has no other replica with `sadik remove n3`"
-            moves = cluster.node("n4").moves
+            moves = cluster.node("n4").rebalancing
             await cluster.wait_until(lambda: moves.waits.endswith(text), within_s=60)
             for _ in range(50):
                 await cluster.pass_s(0.1)
@@ -121,7 +121,7 @@ def test_a_move_that_waits_for_a_dead_node_of_the_layout_says_how_to_go_back() -
             await cluster.wait_until(lambda: not cluster.sees("n1", "n3"))
             await change_layout(cluster, {"action": "join", "node": "n4"})
             text = "start n3, or roll back with `sadik plan --revert`"
-            await cluster.wait_until(lambda: cluster.node("n4").moves.waits.endswith(text), within_s=60)
+            await cluster.wait_until(lambda: cluster.node("n4").rebalancing.waits.endswith(text), within_s=60)
             await cluster.node("n1").administration.revert()
             await cluster.wait_until(cluster.is_settled, within_s=60)
 
@@ -135,7 +135,7 @@ def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.M
     async def scenario() -> None:
         async with Cluster(4) as cluster:
             await cluster.pass_s(1)
-            assert not cluster.node("n1").moves.is_over()
+            assert not cluster.node("n1").rebalancing.is_over()
             key = b"late"
             old = cluster.preference(key)[3]
             timestamp = cluster.lives[old].clock.wall_ms() << 16
@@ -143,7 +143,7 @@ def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.M
             cluster.node(old).store.merge_items(
                 [(cluster.digest(key), digest.address_name(BUCKET, key), late)]
             )
-            await cluster.wait_until(cluster.node("n1").moves.is_over, within_s=3)
+            await cluster.wait_until(cluster.node("n1").rebalancing.is_over, within_s=3)
             await cluster.wait_until(lambda: not cluster.holds(old, key), within_s=1)
             assert cluster.values(cluster.preference(key)[0], key) == [b"v"]
 
@@ -159,7 +159,7 @@ def test_a_step_that_fails_is_logged_and_only_a_bug_has_a_traceback(
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
-            await cluster.wait_until(lambda: "no room" in cluster.node("n4").moves.waits)
+            await cluster.wait_until(lambda: "no room" in cluster.node("n4").rebalancing.waits)
 
     monkeypatch.setattr(PartitionCleanup, "clean_up", fail)
     run(scenario())
@@ -173,7 +173,7 @@ def test_partitions_count_as_done_only_when_they_are_copied() -> None:
         async with Cluster(4, spares=1) as cluster:
             assert (await cluster.set("n1", b"key", b"v")).ok
             cluster.delay = lambda: 0.01
-            statistics = cluster.node("n4").moves.statistics
+            statistics = cluster.node("n4").rebalancing.statistics
             joining = asyncio.ensure_future(change_layout(cluster, {"action": "join", "node": "n4"}))
             await cluster.wait_until(lambda: statistics().partitions_total > 0)
             assert statistics().partitions_done == 0

@@ -76,7 +76,7 @@ def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
                 again()
             assert not has_small_keys(cluster, "n3")
             await cluster.repair(asker)
-            exchange = cluster.node(asker).exchange
+            exchange = cluster.node(asker).anti_entropy
             assert has_small_keys(cluster, "n3")
             assert (exchange.statistics().errors, exchange.last_complete_round) == ((), 0)
             await follow_the_advice(cluster, "n1")

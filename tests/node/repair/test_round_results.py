@@ -56,7 +56,7 @@ async def test_a_requested_round_counts_for_what_it_has_covered(fault, expected)
         case "new view":
             cluster.on_call = lambda node: cluster.show(cluster.layout, NAMES)
         case "refused":
-            side.engine.put(address(1), name_of(1), one(1, STAMP), side.buckets.of(name_of(1)).space)
+            side.engine.put(address(1), name_of(1), one(1, STAMP), side.buckets.of_record(name_of(1)).space)
             side.trees.rebuild()
             side.build()
     cluster.sides[FIRST].fill([2])

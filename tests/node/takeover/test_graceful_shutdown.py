@@ -60,7 +60,7 @@ def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None
             writer = nodes.caller(first)
             await writer.send(["INCR", key])
             await nodes.wait_until(lambda: nodes.holds("n1", key))
-            stopping = asyncio.ensure_future(nodes.node("n1").hand_over.begin())
+            stopping = asyncio.ensure_future(nodes.node("n1").graceful_shutdown.begin())
             # After --takeover-ms the links would count as broken, and the write's outcome would be unknown.
             nodes.loop.call_later(0.08, nodes.network.heal)
             await nodes.pass_s(0.03)
@@ -89,7 +89,7 @@ def test_node_is_not_ready_while_it_stops_and_coordinates_again_after_its_restar
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
-            await nodes.node("n1").hand_over.begin()
+            await nodes.node("n1").graceful_shutdown.begin()
             assert not nodes.node("n1").readiness.ready()
             assert await nodes.caller("n1")("INCR", key) == 1
             await nodes.terminate("n1")
@@ -110,7 +110,7 @@ def test_last_coordinator_of_a_key_goes_on_lending() -> None:
             route = nodes.node("n2").routing.route
             key = next(key for number in count() if route(b"0", key := b"%d" % number) == "n1")
             assert await client("RPUSH", key, "x") == 1
-            await nodes.node("n1").hand_over.begin()
+            await nodes.node("n1").graceful_shutdown.begin()
             assert await client("BLPOP", key, 1) == [key.decode(), "x"]
 
     run(scenario())

@@ -65,7 +65,7 @@ class OlderNodes:
             False if this does not apply to the operation, if its bucket is paused so that it must wait, or if
             no other node is to coordinate it. ``done`` is then not called.
         """
-        batches, bucket = self._batches, self._buckets.of(batch.name(index))
+        batches, bucket = self._batches, self._buckets.of_record(batch.name(index))
         if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
             return False
         # After the bucket, a name has the key's length in 2 bytes, and then the key.

@@ -132,7 +132,7 @@ def test_push_that_has_not_reached_the_coordinator_stays(at: int) -> None:
                 for listen in listeners:
                     listen()
             else:
-                await nodes.node(order[at]).replay.stop()
+                await nodes.node(order[at]).handoff.stop()
                 await nodes.heal()
             assert await call("LTRIM", "l", 40, -1) == OK
             assert has_floor(nodes, "l") == (at == 2)

@@ -20,7 +20,7 @@ from sadik.node.repair.hints import handoff as hint_replay
 from sadik.node.repair.hints.handoff import HintedHandoff, sets_to_send
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
@@ -95,7 +95,7 @@ class Cluster:
             local_sets=self.local_sets,
             primaries_of=lambda digest, name: self.primaries,
             clock=Loop(),
-            throttle=Throttle(AdmissionController(Loop(), lambda: 0)),
+            throttle=Throttle(ThrottleController(Loop(), lambda: 0)),
         )
 
     def local_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
