@@ -77,7 +77,7 @@ def test_what_a_flush_has_hidden_does_not_come() -> None:
     before = versions.event(b"", None, 1, 200, payload=b"before")
     put(engines[0], 3, versions.merge(before, versions.event(b"", None, 2, 300, payload=b"after")))
     registry = BucketRegistry(engines[0])
-    registry.newest = lambda: 400
+    registry.newest_before_start = lambda: 400
     registry.advance_flushed_at(BUCKET, 200)
     found = {place: versions.decode(stored)[1] for place, stored in merged_sets(Merged(engines)).items()}
     assert {place: [value.payload for value in values] for place, values in found.items()} == {
@@ -109,7 +109,7 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
     data, kept = MemoryEngine(), MemoryEngine()
     put(data, 1, versions.event(b"", None, 1, 100, payload=b"before"))
     registry = BucketRegistry(data)
-    registry.newest = lambda: 400
+    registry.newest_before_start = lambda: 400
     registry.advance_flushed_at(BUCKET, 200)
     hints = HintStore(kept, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40)
     for number, timestamp in ((1, 100), (2, 300)):

@@ -125,7 +125,7 @@ def test_without_room_nothing_is_dropped(caplog: pytest.LogCaptureFixture) -> No
 def registry(*acts: tuple[str, bytes, int]) -> BucketRegistry:
     """A registry after some acts on it."""
     made = BucketRegistry(MemoryEngine())
-    made.newest = lambda: 0
+    made.newest_before_start = lambda: 0
     for act, name, number in acts:
         if act == "write":
             made.for_write(name)
@@ -191,7 +191,7 @@ def test_a_greater_floor_from_elsewhere_truncates() -> None:
     here = BucketRegistry(engine)
     space = here.for_write(b"0").space
     put(engine, b"k", space=space, timestamp=10)
-    here.newest = lambda: 20
+    here.newest_before_start = lambda: 20
     assert here.merge(registry(("flush", b"0", 20)).export())
     assert here.get(b"0").flushed_at == 20
     assert here.get(b"0").space > space
@@ -208,7 +208,7 @@ def test_a_floor_that_comes_late_takes_nothing_newer_with_it(known: bool) -> Non
     put(engine, b"old", space=space, timestamp=10)
     put(engine, b"new", space=space, timestamp=30)
     if known:
-        here.newest = lambda: 30
+        here.newest_before_start = lambda: 30
     assert here.merge(registry(("flush", b"0", 20)).export())
     assert (here.get(b"0").flushed_at, here.get(b"0").space) == (20, space)
     while engine.maintain(1 << 20):
