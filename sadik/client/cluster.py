@@ -71,6 +71,8 @@ class Operation:
         key: The key, which determines the partition in a bucket with tags or slots.
         may_be_stale: A read with R=1. In a strongly consistent bucket any replica serves it, without the
             leader.
+        was_stale: A reply was older than what the session has seen. The newer version may be in another site,
+            so even a ``local`` read goes there once it has tried the nodes of its own.
         options: The option arguments of a get or put; None for other commands.
     """
 
@@ -83,6 +85,7 @@ class Operation:
     tried: list[Address] = field(default_factory=list)
     key: bytes = b""
     may_be_stale: bool = False
+    was_stale: bool = False
     options: Sequence[bytes] | None = None
 
 
@@ -402,10 +405,11 @@ class Cluster:
 
         # A local request leaves its site only if neither the cluster nor this client reaches a node there.
         is_site_down = not any(pool and pool.site == self._site for pool in self._usable)
+        must_stay = is_local and not operation.was_stale
 
         def rank(pool: Pool) -> tuple[int, ...]:
             is_shunned, is_remote = pool.shunned(now), pool.site != self._site
-            leaves = is_local and (is_remote or (is_shunned and is_site_down))
+            leaves = must_stay and (is_remote or (is_shunned and is_site_down))
             return (
                 leaves,
                 tried.count(pool.address),

@@ -121,6 +121,7 @@ class Session:
                     now_ms = await self._cluster_time_ms(operations[number], until)
                 if isinstance(outcome, Reply) and stale_before_ms > (now_ms or 0):
                     self._cluster.stale += 1
+                    operations[number].was_stale = True
                     outcome = StaleRead(_STALE, outcome)
                 # A stale answer is more useful than the failure of the next node.
                 if isinstance(outcome, (Reply, StaleRead)) or not isinstance(results[number], StaleRead):

@@ -223,6 +223,26 @@ def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_i
     at_distance(FAR_MS, scenario, nodes=4, zones=2, slots=False)
 
 
+@pytest.mark.parametrize("count", [2, 4])
+def test_a_session_reads_its_own_write_at_the_site_that_took_it_while_its_own_was_down(count):
+    async def scenario(sites):
+        nodes, own = sites.cluster.nodes, sites.at("z0")
+        await sites.set_bucket("carts", **CARTS)
+        async with Client([nodes[name].address for name in own], bucket="carts") as client:
+            for name in own:
+                nodes[name].kill()
+            await asyncio.sleep(3)
+            await client.put(b"cart", b"apples")
+            sites.cut(own, sites.at("z1"))
+            for name in own:
+                nodes[name].start()
+            await asyncio.sleep(40)
+            assert (await client.session().get(b"cart")).values == []
+            assert (await client.get(b"cart")).values == [b"apples"]
+
+    at_distance(FAR_MS, scenario, nodes=count, zones=2, slots=False)
+
+
 def test_an_idle_python_client_fetches_the_layout_only_when_it_has_changed():
     async def scenario(sites):
         nodes = sites.cluster.nodes
