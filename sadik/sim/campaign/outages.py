@@ -61,6 +61,10 @@ class Outages:
             trial.events_unreliable.open(now_ms)
         for name in hubs:
             trial.cut_off[name].open(now_ms)
+            unreached = {other for path in paths for other in path} - {name}
+            if len(unreached) < len(trial.ports) - 1:
+                for other in unreached:
+                    trial.silently_cut[other].spans.append([now_ms, now_ms + 1000 * trial.plan.beat_s])
         self._outages.append(outage := _Outage(paths))
         broken = {path for outage in self._outages for path in outage.paths}
         # Any two nodes may be a majority of a key's replicas, so two that are cut off count as a partition.

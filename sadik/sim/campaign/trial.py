@@ -86,6 +86,8 @@ class Trial:
         events_unreliable: The periods in which any subscriber may miss a keyspace event, or get it twice. No
             replica that knows of the event may be left, or a bucket is being copied.
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
+        silently_cut: By node, the periods in which its link to a node that still has other links is broken,
+            but not yet known to be. That node can confirm an expiry, and its event does not arrive here.
         paused: By node, the periods in which it is frozen and reads no input.
         flushes: By bucket, the FLUSHDB commands that were not refused.
         overloaded: The node that crowds of clients should use now, or an empty name.
@@ -114,6 +116,7 @@ class Trial:
         self.leavers: set[str] = set()
         self._buckets = {bucket.name: bucket for bucket in plan.buckets}
         self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
+        self.silently_cut: defaultdict[str, Periods] = defaultdict(Periods)
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
         self.overloaded = ""

@@ -42,6 +42,15 @@ def test_broken_links_are_a_partition_only_if_fallbacks_may_replace_two_nodes(no
     assert trial.split.is_open == is_split
 
 
+@pytest.mark.parametrize(("paths", "nodes"), [("ab ac", "bc"), ("ab ac ad", "")])
+def test_events_may_be_lost_briefly_on_the_broken_links_of_a_node_that_has_others(paths, nodes):
+    trial = Trial(plan_of(), lambda: 0.0)
+    trial.ports = dict.fromkeys("abcd")
+    with Outages(trial).during([tuple(path) for path in paths.split()]):
+        spans = {node: periods.spans for node, periods in trial.silently_cut.items()}
+    assert spans == {node: [[0, 600]] for node in nodes}
+
+
 @pytest.mark.deep
 def test_a_repair_or_a_conversion_excuses_no_stale_read(monkeypatch):
     trials = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import Any
+from typing import Any, Final
 
 from sadik.sim.campaign.calls import Call
 from sadik.sim.campaign.clients import Client
@@ -13,6 +13,9 @@ from sadik.sim.campaign.trial import Periods, Trial
 from sadik.sim.campaign.verdict import Law
 from sadik.sim.campaign.workloads.collections import string_values
 from sadik.sim.campaign.workloads.workload import Thread, Workload
+
+_LATE_MS_MAX: Final = 3000
+"""A healthy coordinator publishes ``expired`` within this time after the expiry."""
 
 
 class Events(Workload):
@@ -24,6 +27,7 @@ class Events(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._tokens: dict[str, tuple[Ledger, Call]] = {}
+        self._expires_ms: dict[str, float] = {}
         self._announced: set[str] = set()
         self._listening = Periods()
         self._subscribed_at = ""
@@ -63,10 +67,13 @@ class Events(Workload):
         self._tokens[ledger.key] = ledger, write
         ledger.added(write, "secret")
         ledger.renewed(write)
+        self._expires_ms[ledger.key] = write.start_ms + ledger.ttl_ms
         for _ in range(self.rng.choice((0, 1, 3, 12))):
             await asyncio.sleep(ledger.ttl_ms * self.rng.uniform(0.2, 0.5) / 1000)
             read = await client("GETEX", ledger.key, "PX", ledger.ttl_ms)
             ledger.read(read, string_values(read))
+            if read.done and read.reply is not None:
+                self._expires_ms[ledger.key] = read.start_ms + ledger.ttl_ms
             if self.trial.is_over or (read.done and read.reply is None):
                 break
             ledger.renewed(read)
@@ -82,9 +89,11 @@ class Events(Workload):
         since_ms = self._listening.spans[-1][0] if self._listening.is_open else self.trial.now_ms()
         for key, (_, write) in self._tokens.items():
             if write.done and write.start_ms > since_ms and key not in self._announced:
-                self._report_event(f"the expiry event of {write} was never published", write)
+                due_ms = self._expires_ms[key], self._expires_ms[key] + _LATE_MS_MAX
+                may_be_lost = self.trial.silently_cut[self._subscribed_at].overlaps(*due_ms)
+                self._report_event(f"the expiry event of {write} was never published", write, may_be_lost)
 
-    def _report_event(self, text: str, write: Call) -> None:
+    def _report_event(self, text: str, write: Call, is_excused: bool = False) -> None:
         excuses = self.trial.events_unreliable, self.trial.cut_off[self._subscribed_at]
-        must_hold = not any(periods.overlaps(write.start_ms, self.trial.now_ms()) for periods in excuses)
-        self.report(Law.ORDER, text, must_hold=must_hold)
+        is_excused |= any(periods.overlaps(write.start_ms, self.trial.now_ms()) for periods in excuses)
+        self.report(Law.ORDER, text, must_hold=not is_excused)
