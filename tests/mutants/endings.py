@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from sadik.features.caches.protocol import EvictionProtocol
+from sadik.features.caches.purge_history import PurgeHistory
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import replica, typed, versions
@@ -82,5 +82,5 @@ def the_dot_of_an_increment_is_not_backdated() -> Iterator[None]:
 @contextmanager
 def a_settle_limits_backdating_at_once() -> Iterator[None]:
     """In a cache, an update ranks above an eviction's stamp, and so above a blind write that is in flight."""
-    with replaced(EvictionProtocol, "_advance_clock", EvictionProtocol._limit_backdating):
+    with replaced(PurgeHistory, "_advance_clock", PurgeHistory._limit_backdating):
         yield

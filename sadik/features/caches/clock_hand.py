@@ -1,9 +1,9 @@
 """Victim selection: chooses the keys that a cache evicts. ``evictor.py`` calls ``choose``.
 
 As in the CLOCK algorithm, a cursor (the hand) scans the bucket in a circle, in the order of digests. It reads
-one page of records at a time, and takes the coldest keys of each page according to ``recency.py``. So, as in
-Redis, the order is approximated by sampling. Under a ``volatile`` policy the hand first collects a sample of
-keys with a TTL, which may take many pages.
+one page of records at a time, and takes the least used keys of each page according to ``recency.py``. So, as
+in Redis, the order is approximated by sampling. Under a ``volatile`` policy the hand first collects a sample
+of keys with a TTL, which may take many pages.
 
 Garbage is chosen before live keys: flushed records, tombstones, and orphans, which are elements whose key has
 no record.
@@ -28,7 +28,7 @@ from sadik.storage.engine import Engine, Entry
 RECORD_BYTES: Final = 40
 """The approximate bytes that an engine counts for a record in addition to its name and value."""
 
-_SAMPLES: Final = 4
+_KEYS_PER_VICTIM: Final = 4
 """The hand evicts at most one in this many live keys of a page."""
 _PAGE_KEYS_MIN: Final = 32
 _PAGE_KEYS_MAX: Final = 1024
@@ -42,13 +42,13 @@ class EvictionChoice(NamedTuple):
 
     Attributes:
         flushed: Records that the bucket's flush timestamp hides. They are removed without a tombstone.
-        cold: Records to evict.
-        with_elements: The digests of those records in ``cold`` that have elements.
+        victims: Records to evict.
+        with_elements: The digests of those records in ``victims`` that have elements.
         size, records: The approximate bytes and number of all chosen records, including their elements.
     """
 
     flushed: list[Entry]
-    cold: list[Entry]
+    victims: list[Entry]
     with_elements: set[bytes]
     size: int
     records: int
@@ -58,12 +58,12 @@ class ClockHand:
     """The clock hand of one cache on one node: its position in the bucket, and its choice of keys.
 
     Attributes:
-        dead_share: A moving average of the fraction of a page's bytes that is taken by tombstones which
-            cannot be purged now.
+        tombstone_fraction: A moving average of the fraction of a page's bytes that is taken by tombstones
+            which cannot be purged now. Under a ``volatile`` policy, plain keys without a TTL are not counted.
     """
 
     def __init__(self, engine: Engine, recency: Recency, bucket: Bucket, entropy: Entropy) -> None:
-        self.dead_share = 0.0
+        self.tombstone_fraction = 0.0
         self._engine = engine
         self._recency = recency
         self._bucket = bucket
@@ -74,7 +74,7 @@ class ClockHand:
         self._scanned = 0
         # The range of digests that the latest page covered. The hand starts at a random digest, which is 8
         # random bytes twice.
-        self._before = self._after = 2 * random_uint64(entropy).to_bytes(8)
+        self._page_start = self._page_end = 2 * random_uint64(entropy).to_bytes(8)
 
     @property
     def is_sampling(self) -> bool:
@@ -85,14 +85,15 @@ class ClockHand:
         """Jump to a random position if another node's hand has evicted keys of the latest page.
 
         A hand moves faster through a range that another hand has just thinned out. Without the jump, the
-        hands of all replicas would therefore converge, and then choose the same keys.
+        hands of all replicas would therefore converge, and then choose the same keys. A page that wraps
+        around the last digest never counts as overlapping, which only delays the jump.
         """
-        if any(self._before < digest <= self._after for digest in taken):
+        if any(self._page_start < digest <= self._page_end for digest in taken):
             digest = 2 * random_uint64(self._entropy).to_bytes(8)
             # With ``together``, all keys are in one partition, so keep the bytes that select it.
             if self._bucket.properties.together:
-                digest = self._after[:2] + digest[2:]
-            self._before = self._after = digest
+                digest = self._page_end[:2] + digest[2:]
+            self._page_start = self._page_end = digest
 
     def choose(
         self,
@@ -114,9 +115,9 @@ class ClockHand:
         engine, bucket = self._engine, self._bucket
         element_bytes = engine.count_bytes(bucket.space | ELEMENTS)
         stored = engine.count_bytes(bucket.space) + element_bytes
-        # Size the page so that its coldest quarter frees about the wanted bytes. While a sample is
+        # Size the page so that its least used quarter frees about the wanted bytes. While a sample is
         # incomplete, pages grow with the number of keys scanned for it.
-        count = _SAMPLES * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
+        count = _KEYS_PER_VICTIM * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
         page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
         dead_bytes, flushed_at, needs_ttl = 0, bucket.flushed_at, evicts_only_volatile(bucket.properties)
         scanned = len(page)
@@ -137,7 +138,7 @@ class ClockHand:
                 live.append(entry)
             elif entry.digest in awaiting_purge:
                 continue
-            elif element_bytes and self._measure_elements(entry)[0]:
+            elif element_bytes and self._measure_elements(entry) != (0, 0):
                 # A deleted or flushed key still has elements, which evicting it removes. A volatile policy
                 # leaves them to garbage collection, because they may belong to a new collection without a TTL
                 # whose head has not arrived yet.
@@ -149,16 +150,18 @@ class ClockHand:
                 garbage.append(entry)
             else:
                 dead_bytes += _size_of(entry)
-        # Each page has a weight of 1/8. Without dead bytes the page may be empty, so skip the division.
-        self.dead_share += ((dead_bytes and dead_bytes / sum(map(_size_of, page))) - self.dead_share) / 8
+        fraction = dead_bytes / sum(map(_size_of, page)) if dead_bytes else 0
+        # Each page has a weight of 1/8.
+        self.tombstone_fraction += (fraction - self.tombstone_fraction) / 8
         if needs_ttl:
-            live = self._extend_sample(live, scanned - len(page) + len(live), now_ms)
+            skipped_live_keys = scanned - len(page)
+            live = self._extend_sample(live, skipped_live_keys + len(live), now_ms)
         else:
             self._sample, self._scanned = {}, 0
         # Take a quarter of the live keys, rounded up, and one fewer for each piece of garbage.
-        live_quota = -(-len(live) // _SAMPLES) - len(flushed) - len(garbage)
+        live_quota = -(-len(live) // _KEYS_PER_VICTIM) - len(flushed) - len(garbage)
         return self._take(
-            flushed, garbage, self._coldest(live, live_quota) if live_quota > 0 else [], wanted_bytes
+            flushed, garbage, self._least_used(live, live_quota) if live_quota > 0 else [], wanted_bytes
         )
 
     def _extend_sample(self, live: list[Entry], scanned: int, now_ms: int) -> list[Entry]:
@@ -182,7 +185,7 @@ class ClockHand:
             *(entry for entry in earlier if entry.value and not versions.is_dead(entry.value)),
         ]
 
-    def _coldest(self, live: list[Entry], count: int) -> list[Entry]:
+    def _least_used(self, live: list[Entry], count: int) -> list[Entry]:
         """Return the ``count`` keys that come first in the eviction order of the bucket's policy."""
         policy, flushed_at = policy_of(self._bucket.properties), self._bucket.flushed_at
         digests = b"".join([entry.digest for entry in live])
@@ -200,36 +203,38 @@ class ClockHand:
         return [live[index] for index in np.lexsort(ranks)[:count].tolist()]
 
     def _take(
-        self, flushed: list[Entry], garbage: list[Entry], coldest: list[Entry], wanted_bytes: int
+        self, flushed: list[Entry], garbage: list[Entry], least_used: list[Entry], wanted_bytes: int
     ) -> EvictionChoice:
-        """Take the garbage and then the coldest keys, until about ``wanted_bytes`` are chosen."""
+        """Take the garbage and then the least used keys, until about ``wanted_bytes`` are chosen."""
         has_elements = self._engine.count_bytes(self._bucket.space | ELEMENTS) > 0
         size, measured = sum(map(_size_of, flushed)), 0
-        cold: list[Entry] = []
+        victims: list[Entry] = []
         with_elements: set[bytes] = set()
-        for entry in garbage + coldest:
-            # All garbage is taken even if less would do, because it costs no live key.
-            if measured >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
+        for entry in garbage + least_used:
+            # Garbage is taken beyond ``wanted_bytes``, because it costs no live key.
+            if measured >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(victims) >= len(garbage)):
                 break
-            cold.append(entry)
+            victims.append(entry)
             size += _size_of(entry)
-            if has_elements and (elements := self._measure_elements(entry))[0]:
+            element_count, element_bytes = self._measure_elements(entry) if has_elements else (0, 0)
+            if element_count:
                 with_elements.add(entry.digest)
-                measured, size = measured + elements[0], size + elements[1]
-                if elements[0] == _MEASURED_ELEMENTS_MAX:
+                measured += element_count
+                size += element_bytes
+                if element_count == _MEASURED_ELEMENTS_MAX:
                     # The collection may have more elements than were measured, and free enough bytes alone.
                     size = max(size, wanted_bytes)
-        return EvictionChoice(flushed, cold, with_elements, size, len(flushed) + len(cold) + measured)
+        return EvictionChoice(flushed, victims, with_elements, size, len(flushed) + len(victims) + measured)
 
     def _next_page(self, count: int) -> list[Entry]:
         """Advance the hand, and return the readable records. The scan wraps around at the last digest."""
-        scan, space, after = self._engine.scan, self._bucket.space, self._after
+        scan, space, after = self._engine.scan, self._bucket.space, self._page_end
         page = scan(after, LAST_DIGEST, count, _PAGE_BYTES, space)
         # A short page may have hit its limit of bytes, so wrap around only if no record follows it.
         if len(page) < count and not (page and scan(page[-1].digest, LAST_DIGEST, 1, 1, space)):
             page += scan(b"", after, count - len(page), _PAGE_BYTES, space)
         if page:
-            self._before, self._after = after, page[-1].digest
+            self._page_start, self._page_end = after, page[-1].digest
         return [entry for entry in page if entry.value]
 
     def _next_orphan(self) -> list[Entry]:

@@ -4,7 +4,7 @@ Each node enforces its own *share* of the limit, which is proportional to the pa
 node waits for a cluster-wide total. Writes wake the ``Evictor``, a background worker. For each cache above
 its share, a step of the worker does the following:
 
-1. It chooses cold keys (``clock_hand.py``), using the access times in ``recency.py``.
+1. It chooses seldom used keys (``clock_hand.py``), using the access times in ``recency.py``.
 
 2. It deletes them on all replicas with tombstones (``protocol.py``). Under a ``volatile`` policy it
    instead nominates them to their coordinators, which check that they still have a TTL
@@ -12,12 +12,25 @@ its share, a step of the worker does the following:
 
 3. It starts a *purge round*, in which all nodes confirm the tombstones and then remove them.
 
-If eviction falls behind, the writes of clients are paused (backpressure).
+If eviction falls behind, the writes of clients are *paused* (backpressure, ``Bucket.is_write_throttled``).
 
 A replica cannot just drop a key, because repair would bring the key back. And a tombstone cannot be purged
-while a replica is down, so tombstones then accumulate. Once they take ``_EXCLUDE_AT`` of a cache, the cache
-purges them without the missing node if it can (``exclusion.py``). While such a purge is being prepared,
-eviction stops and writes are throttled. As a last resort, at ``_FLUSH_AT``, an ``allkeys`` cache is flushed.
+while a replica is down, or after the protocol has failed (``EvictionProtocol.has_failed``). Tombstones then
+accumulate, and ``_escalate`` sets these fields of the cache's state, in this order:
+
+field          effect                     set when                       reset when
+excludes       purge rounds leave out     tombstones take _ESCALATE_AT,  that node can no longer be excluded
+               one absent node            and a node can be excluded     (``_step``)
+stalled_bytes  eviction *stalls*: it      tombstones take _ESCALATE_AT,  ``has_failed`` is cleared, too few
+               waits for a purge, and     and enough nodes are up, but   nodes are up, or the cache gives up
+               writes pause more often    the protocol has failed        (``_update_stall``)
+has_given_up   the cache does not stall   a stalled cache has grown by   ``has_failed`` is cleared
+               again                      _STALLED_GROWTH                (``_update_stall``)
+is_flushing    no second flush begins     tombstones take _FLUSH_AT      the flush has ended (``_flush``)
+
+A stalled cache has not given up; all other combinations can occur. A ``volatile`` cache sets none of these
+fields. ``has_failed`` is shared by all caches, and a cache that begins to exclude clears it. That also ends
+the stalls of the other caches, which stall again if the next purge round fails.
 
 A node without caches runs none of this. ``protocol.py`` lists the messages and invariants.
 """
@@ -37,13 +50,14 @@ from sadik.features.caches.clock_hand import ClockHand, EvictionChoice
 from sadik.features.caches.messages import DeleteKeys
 from sadik.features.caches.protocol import EvictionProtocol
 from sadik.features.caches.recency import Recency
-from sadik.features.caches.use_reports import UseReporter
+from sadik.features.caches.use_reports import AccessReporter
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.node.background import BackgroundWorker
 from sadik.node.buckets.properties import evicts_only_volatile, policy_of
 from sadik.node.buckets.registry import Bucket
+from sadik.node.data.items import key_of
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of
@@ -62,14 +76,16 @@ _PAUSE_AT: Final = 0.08
 """The excess over the share at which the writes of clients are paused."""
 _HEADROOM: Final = 0.08
 """A node keeps this much free for a while after writes were paused, because more will come."""
-_EXCLUDE_AT: Final = 0.1
-"""An unreachable node is excluded once tombstones take this much. It then needs a refill."""
-_THROTTLED_STEP: Final = 0.01
-"""While eviction waits for a purge of tombstones, writes may add this much between two pauses."""
-_THROTTLED_GROWTH: Final = 0.2
-"""Eviction stops waiting for the purge, which may never succeed, once the cache has grown by this much."""
+_STALLED_MARGIN: Final = 0.01
+"""While eviction is stalled, writes may add this much between two pauses."""
+_STALLED_GROWTH: Final = 0.2
+"""A stall ends once the cache has grown by this much, because the purge may never succeed."""
+
+# These constants are fractions of a cache's current bytes, taken by tombstones that cannot be purged.
+_ESCALATE_AT: Final = 0.1
+"""An unreachable node is excluded, and later needs a refill. Or else eviction stalls."""
 _FLUSH_AT: Final = 0.5
-"""A cache is flushed when tombstones that cannot be purged take this much."""
+"""The cache is flushed."""
 
 # These constants are fractions of a node's memory limit.
 _GROW_BELOW: Final = 0.75
@@ -87,8 +103,9 @@ _PAUSE_NS: Final = 2_000_000_000
 """Writes are paused for at most this long, because eviction may be waiting for a node that hangs."""
 _HEADROOM_NS: Final = 5_000_000_000
 _STEP_NS: Final = 5_000_000
-"""The time, and below the number of pages, that one step spends on a cache."""
+"""The time that one step spends on a cache."""
 _STEP_PAGES: Final = 16
+"""One step reads at most this many pages of a cache."""
 _REST_S: Final = 0.001
 _FLUSH_RETRY_S: Final = 1.0
 _REFUSED_S: Final = 0.1
@@ -115,12 +132,9 @@ class _CacheState:
             subtracts one, so it is positive while eviction is behind the writes.
         key_count: The number of keys at the latest step, which determines the size of the recency table.
         memory_cap: An upper bound on ``share``, in bytes, while the node is short of memory.
-        excludes: The cache purges its tombstones without one unreachable node.
-        throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it is not
-            waiting. Writes are throttled meanwhile.
-        has_given_up: That wait has ended without a purge. There is no new wait before a purge succeeds.
         nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
-        is_flushing: A flush is in flight, or has just failed.
+        stalled_bytes: The cache's bytes when eviction stalled; 0 if it is not stalled.
+        excludes, has_given_up, is_flushing: See the table in the module's docstring.
     """
 
     bucket: Bucket
@@ -136,15 +150,23 @@ class _CacheState:
     key_count: int = 0
     memory_cap: float = math.inf
     excludes: bool = False
-    throttled_at: int = 0
+    stalled_bytes: int = 0
     has_given_up: bool = False
     nominated: set[bytes] = field(default_factory=set)
     nominated_bytes: int = 0
     is_flushing: bool = False
 
+    @property
+    def is_stalled(self) -> bool:
+        return self.stalled_bytes > 0
+
+    def reset_ceiling(self) -> None:
+        """Let the next ``_apply_backpressure`` set the ceiling afresh, from the cache's current size."""
+        self.ceiling = math.inf
+
 
 class Evictor(BackgroundWorker):
-    """Evicts the cold keys of this node's caches.
+    """Evicts the least used keys of this node's caches.
 
     Args:
         replication_of: Returns the ``Replication`` of a bucket, for the quorum reads of ``volatile``
@@ -180,10 +202,13 @@ class Evictor(BackgroundWorker):
         # The caches that the next step examines. Once per second, all caches are added again.
         self._active: dict[bytes, _CacheState] = {}
         self._has_changed = True
+        # The sum of ``key_count`` over all caches.
         self._key_count = 0
         self._purge_round: asyncio.Task[None] | None = None
         self._second = self._reported_tick = 0
-        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._protocol.send_notice)
+        self._uses = AccessReporter(
+            self._buckets.caches, lambda: core.batches.view, self._protocol.send_notice
+        )
         self._protocol.on_remote_delete.subscribe(self._on_remote_delete)
         self._protocol.on_used.subscribe(lambda digests: self._recency.note(digests))
         self._buckets.on_use.subscribe(self._on_use)
@@ -245,6 +270,7 @@ class Evictor(BackgroundWorker):
             self._wake.clear()
             await self._step()
             await asyncio.sleep(_REST_S)
+            # Wake at the next full wall-clock second at the latest.
             await woken(self._wake, 1 - self._clock.wall_ms() % 1000 / 1000)
         self._recency = Recency()
 
@@ -257,27 +283,26 @@ class Evictor(BackgroundWorker):
 
     async def _step(self) -> None:
         """Evict from each active cache, and start a purge round in the background if one is due."""
-        protocol, engine = self._protocol, self._store.engine
+        protocol = self._protocol
         # All nodes begin their purge rounds at the start of a wall-clock second, so they share their fsyncs.
-        previous_second, self._second = self._second, self._clock.wall_ms() // 1000
-        if (is_due := previous_second != self._second) or self._has_changed:
+        second = self._clock.wall_ms() // 1000
+        is_new_second = second != self._second
+        self._second = second
+        if is_new_second or self._has_changed:
             self._refresh_caches()
-        for cache in self._active.values():
-            counted, cache.key_count = cache.key_count, engine.count(cache.bucket.space)
-            self._key_count += cache.key_count - counted
-        self._recency.fit(self._key_count)
-        if is_due:
+        self._fit_recency()
+        if is_new_second:
             self._recency.tick()
             self._tombstones.untrack_overdue()
         if self._reported_tick != self._recency.now:
             self._reported_tick = self._recency.now
             self._uses.flush()
-        is_urgent = False
+        has_many_tombstones = False
         for name, cache in list(self._active.items()):
-            self._fit_memory(cache, is_due=is_due)
+            self._fit_memory(cache, is_new_second=is_new_second)
             self._compute_share(cache)
             cache.excludes = cache.excludes and protocol.can_exclude(cache.bucket)
-            self._check_throttle(cache)
+            self._update_stall(cache)
             # Elements that are being removed still count as stored, and would cause further evictions.
             if (
                 cache.evicting_replicas
@@ -287,21 +312,39 @@ class Evictor(BackgroundWorker):
                 await self._evict(cache)
             cache.written = 0
             self._apply_backpressure(cache)
-            is_urgent |= self._tombstones.awaiting_purge_bytes[name] > _PURGE_AT * cache.share
-            if not self._needs_eviction(cache):
+            if self._tombstones.awaiting_purge_bytes[name] > _PURGE_AT * cache.share:
+                has_many_tombstones = True
+            if not self._stays_active(cache):
                 del self._active[name]
-        if self._purge_round is not None and not self._purge_round.done():
-            return
-        # After a failure, evictions create no lots, and only a successful round clears ``has_failed``. So try
-        # a round without lots once per second, unless it must fail because a node is down.
-        should_retry = is_due and protocol.has_failed
-        if should_retry and not protocol.are_all_replicas_up:
-            should_retry = any(cache.excludes for cache in self._caches.values())
-        if should_retry or ((is_due or is_urgent or protocol.is_busy) and protocol.has_purgeable_lots):
+        if self._needs_purge_round(is_new_second=is_new_second, has_many_tombstones=has_many_tombstones):
             self._purge_round = asyncio.get_running_loop().create_task(
                 protocol.run_purge_round(), name="purge round"
             )
             self._purge_round.add_done_callback(lambda task: self._wake.set())
+
+    def _needs_purge_round(self, *, is_new_second: bool, has_many_tombstones: bool) -> bool:
+        """Return True if a purge round should start now. Only one runs at a time."""
+        protocol = self._protocol
+        if self._purge_round is not None and not self._purge_round.done():
+            return False
+        # After a failure, evictions form no lots until a round succeeds. So try a round without lots once per
+        # second, unless it must fail because a node is down.
+        if (
+            is_new_second
+            and protocol.has_failed
+            and (protocol.are_all_replicas_up or any(cache.excludes for cache in self._caches.values()))
+        ):
+            return True
+        # A backlog of tombstones stops eviction until they are purged, so it cannot wait for the next second.
+        return (is_new_second or has_many_tombstones or protocol.has_backlog) and protocol.has_purgeable_lots
+
+    def _fit_recency(self) -> None:
+        """Count the keys of the active caches again, and size the table of access times for all caches."""
+        for cache in self._active.values():
+            key_count = self._store.engine.count(cache.bucket.space)
+            self._key_count += key_count - cache.key_count
+            cache.key_count = key_count
+        self._recency.fit(self._key_count)
 
     def _refresh_caches(self) -> None:
         """Add and remove states to match the current cache buckets, and mark all of them active."""
@@ -313,102 +356,113 @@ class Evictor(BackgroundWorker):
             else:
                 self._key_count -= self._caches[name].key_count
                 self._pauses.throttle_writes(self._caches.pop(name).bucket, is_on=False)
-        self._active, self._has_changed = dict(self._caches), False
+        self._active = dict(self._caches)
+        self._has_changed = False
         self._recency.keeps_frequent = any(
             policy_of(bucket.properties).endswith("lfu") for bucket in buckets.values()
         )
 
-    def _needs_eviction(self, cache: _CacheState) -> bool:
-        """Whether a cache must stay active. Otherwise there is nothing to do until its next write."""
+    def _stays_active(self, cache: _CacheState) -> bool:
+        """Return False if a cache needs no work until its next write."""
         keeps_headroom = self._clock.monotonic_ns() < cache.headroom_until_ns
         is_awaiting_purge = self._tombstones.awaiting_purge_bytes[cache.bucket.name] > 0
         return keeps_headroom or is_awaiting_purge or self._protocol.bytes_of(cache.bucket) > cache.share
 
-    def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
+    def _fit_memory(self, cache: _CacheState, *, is_new_second: bool) -> None:
         """Cap a cache before the node's memory is full, and shrink it if memory stays short."""
         memory, stored = self._store.memory, self._protocol.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
         if used >= _HOLD_AT and cache.memory_cap == math.inf:
             cache.memory_cap = max(stored, _MEMORY_CAP_MIN)
-        elif is_due and used >= _SHRINK_AT:
+        elif is_new_second and used >= _SHRINK_AT:
             cache.memory_cap = max(min(cache.memory_cap, stored) / _SHRINK_FACTOR, _MEMORY_CAP_MIN)
-        elif is_due and used < _GROW_BELOW:
+        elif is_new_second and used < _GROW_BELOW:
             cache.memory_cap = math.inf
 
     def _compute_share(self, cache: _CacheState) -> None:
         """Compute this node's share of a cache."""
-        view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.rebalancing.is_over()
-        properties = bucket.properties
-        if cache.share_inputs == (
-            share_inputs := (view.number, properties, is_rebalanced, bucket.flushed_at, cache.memory_cap)
-        ):
+        view, bucket, properties = self._core.batches.view, cache.bucket, cache.bucket.properties
+        is_rebalanced = self._core.rebalancing.is_over()
+        share_inputs = view.number, properties, is_rebalanced, bucket.flushed_at, cache.memory_cap
+        if share_inputs == cache.share_inputs:
             return
         targets = view.targets(properties.n, bucket.name)
         # By partition, whether this node is a replica. During rebalancing, ``also`` has the second set.
-        held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
+        is_replica = ((targets.also or targets).primaries == view.me).any(1) | (
+            targets.primaries == view.me
+        ).any(1)
         # All keys of this bucket are in one partition.
         if isinstance(properties.partition, int):
-            held = held[[properties.partition % len(held)]]
+            is_replica = is_replica[[properties.partition % len(is_replica)]]
         # A former replica keeps its keys until rebalancing is complete.
-        cache.partition_fraction = max(float(held.mean()), 0.0 if is_rebalanced else cache.partition_fraction)
+        cache.partition_fraction = max(
+            float(is_replica.mean()), 0.0 if is_rebalanced else cache.partition_fraction
+        )
         # A node on the minority side of a network partition would evict keys that are hot on the other side.
-        takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
+        takes_writes = is_replica.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
         cache.evicting_replicas = min(targets.n, sum(view.up)) if takes_writes else 0
         share = min(
             cache.memory_cap,
             cache.partition_fraction * properties.bytes_max if properties.bytes_max else math.inf,
         )
         if share != cache.share:
-            cache.share, cache.ceiling = share, math.inf
-        cache.share_inputs, cache.hand.dead_share = share_inputs, 0.0
+            cache.share = share
+            cache.reset_ceiling()
+        cache.share_inputs = share_inputs
+        # A flush or a returning node makes the estimate obsolete, and it must not cause another escalation.
+        cache.hand.tombstone_fraction = 0.0
 
     def _may_purge(self, cache: _CacheState) -> bool:
         """Return True if enough nodes are up to purge a cache's tombstones."""
         return self._protocol.are_all_replicas_up or cache.excludes
 
-    def _check_throttle(self, cache: _CacheState) -> None:
-        """Stop waiting for a purge once one has succeeded, is impossible, or takes too long."""
+    def _update_stall(self, cache: _CacheState) -> None:
+        """End a stall once a purge has succeeded, is impossible, or takes too long."""
         has_failed = self._protocol.has_failed
-        # ``has_failed`` stays set until a purge round succeeds.
-        cache.has_given_up &= has_failed
-        if not cache.throttled_at:
+        if not has_failed:
+            cache.has_given_up = False
+        if not cache.is_stalled:
             return
-        growth = self._protocol.bytes_of(cache.bucket) - cache.throttled_at
-        cache.has_given_up = has_failed and growth > _THROTTLED_GROWTH * cache.share
-        if cache.has_given_up or not (has_failed and self._may_purge(cache)):
-            cache.throttled_at, cache.ceiling = 0, math.inf
+        growth = self._protocol.bytes_of(cache.bucket) - cache.stalled_bytes
+        cache.has_given_up = has_failed and growth > _STALLED_GROWTH * cache.share
+        if not has_failed or not self._may_purge(cache) or cache.has_given_up:
+            cache.stalled_bytes = 0
+            cache.reset_ceiling()
+
+    def _excess_bytes(self, cache: _CacheState, *, can_purge: bool) -> float:
+        """Return the bytes that all replicas together should evict now. It may be negative."""
+        stored = self._protocol.bytes_of(cache.bucket)
+        # Tombstones that are about to be purged count as free space already.
+        excess = stored - self._tombstones.awaiting_purge_bytes[cache.bucket.name] - cache.share
+        # Assume that each of the other replicas has nominated about as much as this node.
+        excess -= cache.nominated_bytes * cache.evicting_replicas
+        if not can_purge:
+            return excess - _OUTAGE_EXCESS * cache.share
+        if self._clock.monotonic_ns() < cache.headroom_until_ns:
+            return excess + _HEADROOM * cache.share
+        return excess
 
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
-        protocol, tombstones, bucket = self._protocol, self._tombstones, cache.bucket
-        # Tombstones that are about to be purged count as free space already.
-        excess = protocol.bytes_of(bucket) - tombstones.awaiting_purge_bytes[bucket.name] - cache.share
-        # Assume that each of the other replicas has nominated about as much as this node.
-        excess -= cache.nominated_bytes * cache.evicting_replicas
-        headroom = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.headroom_until_ns else 0
-        properties, is_volatile = bucket.properties, evicts_only_volatile(bucket.properties)
-        if cache.share == math.inf or cache.throttled_at or excess + headroom <= 0:
+        if cache.share == math.inf or cache.is_stalled:
             return
+        protocol, tombstones, bucket = self._protocol, self._tombstones, cache.bucket
+        properties = bucket.properties
         can_purge = self._may_purge(cache) and not protocol.has_failed
-        excess += headroom if can_purge else -_OUTAGE_EXCESS * cache.share
+        excess = self._excess_bytes(cache, can_purge=can_purge)
         if excess <= 0:
             return
         # The other replicas evict too, and each eviction frees space on all of them.
-        wanted_bytes, overshoot = (
-            math.ceil(excess / cache.evicting_replicas),
-            int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX)),
-        )
+        wanted_bytes = math.ceil(excess / cache.evicting_replicas)
+        overshoot = int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX))
         until_ns = self._clock.monotonic_ns() + _STEP_NS
         for _ in range(_STEP_PAGES):
+            must_wait = protocol.has_backlog or len(self._tasks) >= _TASKS_MAX
             # A step may exceed its time until it has evicted as many records as were written before it, or
-            # eviction would fall behind. The policy may have changed while ``delete_keys`` was awaited.
-            if (
-                wanted_bytes <= 0
-                or protocol.is_busy
-                or len(self._tasks) >= _TASKS_MAX
-                or bucket.properties is not properties
-                or (cache.written <= 0 and self._clock.monotonic_ns() > until_ns)
-            ):
+            # eviction would fall behind.
+            is_time_up = cache.written <= 0 and self._clock.monotonic_ns() > until_ns
+            # The policy may have changed while ``delete_keys`` was awaited.
+            if wanted_bytes <= 0 or must_wait or is_time_up or bucket.properties is not properties:
                 return
             choice = cache.hand.choose(
                 wanted_bytes + overshoot,
@@ -417,41 +471,54 @@ class Evictor(BackgroundWorker):
                 self._clock.wall_ms(),
                 takes_tombstones=can_purge,
             )
-            # While tombstones cannot be purged, escalate as they grow: exclude the missing node, throttle
-            # writes until a purge succeeds, and finally flush the cache.
-            dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
-            if not can_purge and dead_bytes > _EXCLUDE_AT * protocol.bytes_of(bucket):
-                if not cache.excludes and protocol.can_exclude(bucket):
-                    # Clearing the failure lets the next step form lots, whose round excludes the node.
-                    cache.excludes, protocol.has_failed = True, False
+            if not can_purge:
+                has_escalated = self._escalate(cache)
+                if has_escalated:
                     return
-                if self._may_purge(cache) and not (is_volatile or cache.has_given_up):
-                    # Before a purge, the nodes must run anti-entropy or deliver hints. Meanwhile, a burst of
-                    # writes could turn the whole cache into tombstones.
-                    cache.throttled_at = protocol.bytes_of(bucket)
-                    return
-            is_full_of_tombstones = dead_bytes > _FLUSH_AT * protocol.bytes_of(bucket)
-            if is_full_of_tombstones and not (can_purge or is_volatile or cache.is_flushing):
-                cache.is_flushing = True
-                self._spawn(self._flush(cache))
-                return
+            # Records that a flush hides need no tombstone.
             self._store.remove(choice.flushed)
+            # Their removal, or a page that only extends the hand's sample of keys with a TTL, sends no
+            # request whose reply would wake the worker for the next step.
             if choice.flushed or cache.hand.is_sampling:
                 self._wake.set()
-            if is_volatile:
+            if evicts_only_volatile(properties):
                 self._nominate(cache, choice)
             else:
                 await protocol.delete_keys(bucket, tombstones.make(bucket, choice), purges=can_purge)
             wanted_bytes -= choice.size
             cache.written -= choice.records
 
+    def _escalate(self, cache: _CacheState) -> bool:
+        """Exclude a node, stall or flush if too many tombstones cannot be purged. Returns True if it did."""
+        protocol, bucket = self._protocol, cache.bucket
+        if evicts_only_volatile(bucket.properties):
+            return False
+        stored = protocol.bytes_of(bucket)
+        # The hand estimates the fraction from the pages of keys that it reads, which have no elements.
+        tombstone_bytes = cache.hand.tombstone_fraction * self._store.engine.count_bytes(bucket.space)
+        if tombstone_bytes > _ESCALATE_AT * stored:
+            if not cache.excludes and protocol.can_exclude(bucket):
+                cache.excludes = True
+                protocol.retry_with_exclusion()
+                return True
+            if self._may_purge(cache) and not cache.has_given_up:
+                # Before a purge, the nodes must run anti-entropy or deliver hints. Meanwhile, a burst of
+                # writes could turn the whole cache into tombstones.
+                cache.stalled_bytes = stored
+                return True
+        if tombstone_bytes > _FLUSH_AT * stored and not cache.is_flushing:
+            cache.is_flushing = True
+            self._spawn(self._flush(cache))
+            return True
+        return False
+
     def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
         """Ask the coordinators of the chosen keys to evict them (``volatile_eviction.py``)."""
         core, bucket = self._core, cache.bucket
         by_node: dict[NodeId, dict[bytes, bytes]] = {}
-        for entry in choice.cold:
-            # The key follows the bucket's prefix and its own 2-byte length. None routes to this node.
-            key = entry.name[len(bucket.prefix) + 2 :]
+        for entry in choice.victims:
+            key = key_of(entry.name)
+            # The route None stands for this node.
             node = core.routing.route(bucket.name, key, single=True) or core.id
             by_node.setdefault(node, {})[entry.digest] = key
 
@@ -461,14 +528,15 @@ class Evictor(BackgroundWorker):
                 self._wake.set()
             except SadikError:
                 # Let other keys be evicted meanwhile. The next write or the next second causes a retry.
-                cache.nominated_bytes, size = cache.nominated_bytes - size, 0
+                cache.nominated_bytes -= size
+                size = 0
                 await asyncio.sleep(_REFUSED_S)
             finally:
                 cache.nominated.difference_update(keys)
                 cache.nominated_bytes -= size
 
         for node, keys in by_node.items():
-            size = choice.size * len(keys) // len(choice.cold)
+            size = choice.size * len(keys) // len(choice.victims)
             cache.nominated.update(keys)
             cache.nominated_bytes += size
             self._spawn(ask(node, keys, size))
@@ -494,18 +562,19 @@ class Evictor(BackgroundWorker):
     def _apply_backpressure(self, cache: _CacheState) -> None:
         """Pause the writes of clients while a cache is far above its share, and resume them afterwards.
 
-        The ceiling only falls, to a margin above the cache's size or share. Setting it to infinity makes it
-        start again from the current size. So after ``_PAUSE_NS`` writes may add one more margin, and then
-        pause again.
+        Between two resets, the ceiling only falls, to a margin above the cache's size or share. It is reset
+        after a pause of ``_PAUSE_NS``, so that writes may add one more margin, and then pause again.
         """
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
-        stored, margin = self._protocol.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
-        if cache.throttled_at:
-            margin = _THROTTLED_STEP * cache.share
+        stored = self._protocol.bytes_of(bucket)
+        if cache.is_stalled:
+            margin = _STALLED_MARGIN * cache.share
+        else:
+            margin = max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
         if not bucket.is_write_throttled:
             cache.paused_ns = now_ns
         elif now_ns - cache.paused_ns > _PAUSE_NS:
-            cache.ceiling = math.inf
+            cache.reset_ceiling()
         cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
         # A node that cannot evict does not pause writes, because the wait would free nothing.
         self._pauses.throttle_writes(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)

@@ -8,7 +8,7 @@ with a new disk.
 Only one node is excluded at a time, and the other nodes first run anti-entropy with each other. So each
 acknowledged write keeps two copies.
 
-``EvictionProtocol`` (``protocol.py``) sends the messages, and calls this module.
+``protocol.py`` sends the messages. It and ``purge_history.py`` call this module.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ class Exclusions:
     """Checks, persists and applies exclusions.
 
     Attributes:
-        latest: The latest exclusion that this node knows. Its ``node`` is empty if none is in force.
+        latest: The latest exclusion that this node knows. Its ``node`` is empty if none is in force. Its
+            ``stamp`` is then the timestamp up to which all exclusions are applied or ended.
     """
 
     def __init__(self, core: Node) -> None:
@@ -46,7 +47,7 @@ class Exclusions:
         self._core, self._engine = core, core.store.engine
         # The view number at the latest ``check``, and the last anti-entropy round that began before that view
         # was first checked.
-        self._checked_view, self._earlier_round = -1, 0
+        self._checked_view, self._rounds_before_view = -1, 0
         if stored := dict(self._engine.system_items()).get(_RECORD):
             with reading("the exclusion of a node from caches"):
                 self.latest = msgspec.msgpack.decode(stored, type=Exclusion)
@@ -79,6 +80,8 @@ class Exclusions:
         the other copy must first have reached all remaining replicas, whether it is a record or a hint.
         """
         core = self._core
+        # ``is_complete``: this replica is not known to lack any data. A node that has just applied its own
+        # exclusion is not complete before its refill, and so consents to no other.
         if self.absent() != exclusion.node or not core.anti_entropy.is_complete:
             raise Unavailable(
                 f"node {core.id} cannot exclude node {exclusion.node}: the set of down nodes differs or a "
@@ -86,18 +89,22 @@ class Exclusions:
             )
         if any(node_of(target) != exclusion.node for target in core.hints.waiting):
             raise Unavailable(f"node {core.id} still has hints to deliver")
-        exchange, number = core.anti_entropy, core.batches.view.number
+        anti_entropy, number = core.anti_entropy, core.batches.view.number
         if number != self._checked_view:
-            self._checked_view, self._earlier_round = number, exchange.rounds_begun
+            self._checked_view, self._rounds_before_view = number, anti_entropy.rounds_begun
         # Only a round that began in this view counts. An earlier one may have missed the last writes of the
         # absent node.
-        if exchange.last_round_with_live_peers <= self._earlier_round:
-            if not exchange.statistics().running:
-                exchange.repair(None)
+        if anti_entropy.last_round_with_live_peers <= self._rounds_before_view:
+            if not anti_entropy.statistics().running:
+                anti_entropy.repair(None)
             raise Unavailable(f"node {core.id} must first finish anti-entropy with the other nodes")
 
     def record(self, exclusion: Exclusion) -> int:
-        """Store an exclusion; returns the engine's ticket. Raises ``StorageError``."""
+        """Store an exclusion that has passed ``check``; returns the ticket. Raises ``StorageError``.
+
+        It may replace the exclusion of another node. That node is connected, and got its exclusion when it
+        connected, before the round of anti-entropy that ``check`` requires.
+        """
         if exclusion.node == self.latest.node:
             # A bucket may have stopped being a cache during the outage.
             buckets = tuple(sorted({*exclusion.buckets, *self.latest.buckets}))

@@ -1,15 +1,23 @@
 """The messages of the eviction protocol, which ``protocol.py`` describes.
 
-An ``EvictRequest`` has an empty reply, or an error. A ``Notice`` has no reply.
+An ``EvictRequest`` has an empty reply, or an error. A ``Notice`` has no reply. All of them share one series
+of tags, in which 2 is taken by the barrier's ``Probe``.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 from sadik.node.barrier import Probe
 from sadik.node.data.items import BucketName, Digest, key_bytes
 from sadik.storage.engine import DIGEST_BYTES
+
+NO_LOT: Final = 0
+"""The ``DeleteKeys.lot`` of tombstones for which no ``Purge`` will follow."""
+KEEP_TOMBSTONES: Final = 0
+"""The ``Purge.stamp`` that gives up its lots: the receiver stops tracking them, and purges nothing."""
 
 
 class DeleteKeys(Packed, frozen=True, tag=0):
@@ -19,7 +27,7 @@ class DeleteKeys(Packed, frozen=True, tag=0):
     instead.
 
     Attributes:
-        lot: The sender's id for this group of tombstones; 0 if no ``Purge`` will follow.
+        lot: The sender's id for this group of tombstones, or ``NO_LOT``.
         items: The digest, the record name and the tombstone of each key.
         nominated: Keys that the receiver coordinates, and should evict if they still have a TTL.
     """
@@ -66,8 +74,7 @@ class Purge(Packed, frozen=True, tag=3):
     """Tells a replica to purge some lots, or groups, of tombstones (``EvictionTombstones``).
 
     Attributes:
-        stamp: The timestamp of the ``PreparePurge`` that all nodes have answered. If it is 0, the round has
-            failed, and the receiver keeps the tombstones and stops tracking the lots.
+        stamp: The timestamp of the ``PreparePurge`` that all nodes have answered, or ``KEEP_TOMBSTONES``.
     """
 
     lots: list[Unsigned]
@@ -93,8 +100,8 @@ class EvictionHistory(Packed, frozen=True, tag=5):
         metadata: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
         stamp: The timestamp of the latest ``Purge``.
         exclusion: The exclusion that is in force, if any.
-        complete: Nodes that have prepared that round and have lost no data of caches. A receiver with an old
-            disk drops its copy only if these nodes can refill it. Older releases omit the field.
+        complete: Nodes that have prepared the latest purge round, and have lost no data of caches. A receiver
+            with an old disk drops its copy only if these nodes can refill it. Older releases omit the field.
     """
 
     metadata: bytes
@@ -106,10 +113,10 @@ class EvictionHistory(Packed, frozen=True, tag=5):
 class EvictRequest(Packed, frozen=True):
     """The payload of EVICT: one step of an eviction."""
 
-    order: DeleteKeys | PreparePurge | Probe | Exclusion
+    message: DeleteKeys | PreparePurge | Probe | Exclusion
 
 
 class Notice(Packed, frozen=True):
     """The payload of CACHE, which has no reply."""
 
-    news: Purge | AccessReport | EvictionHistory
+    message: Purge | AccessReport | EvictionHistory

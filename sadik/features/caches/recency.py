@@ -3,7 +3,7 @@
 ``evictor.py`` records accesses, and ``clock_hand.py`` ranks keys by them. The table is in memory only, so a
 read writes nothing to disk. Like a CPU cache it is set-associative: a key's digest selects a set of ``_WAYS``
 slots, and a new key replaces the least recently used one of its set. A key that is not in the table counts as
-cold.
+unused.
 
 Time is logical. Accesses are buffered, and each *tick* enters the buffered ones into the table.
 """
@@ -94,7 +94,8 @@ class Recency:
                 new_slots,
                 np.minimum(counts, _COUNT_MAX - 1) + 1,
             )
-            # Two keys of one set may have chosen the same slot. The overwritten one tries again.
+            # Two keys of one set may have chosen the same slot. The overwritten one tries again, as a new
+            # key: if the slot was its own, it loses its count, like any key that is pushed out of the table.
             collided = self._slots[sets, ways] != new_slots
             if not collided.any():
                 return
@@ -110,6 +111,7 @@ class Recency:
 
     def counts(self, digests: bytes) -> _Numbers:
         """The number of recent ticks in which each key was used."""
+        self.tick()
         sets, tags = self._sets_and_tags(digests)
         counts: _Numbers = (self._counts[sets] * (self._slots[sets] & _TAG == tags[:, None])).max(axis=1)
         return counts

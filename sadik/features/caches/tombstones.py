@@ -21,7 +21,7 @@ from sadik.node.data.store import Store
 from sadik.node.ranges import range_of
 
 _ACTOR: Final = 255
-"""The actor id of eviction on all nodes. It writes no values, so its clock entry never covers one."""
+"""The actor id of eviction on all nodes. It writes only tombstones, so its clock entry covers no data."""
 _BACKDATE_MS: Final = 2000
 """The tombstone of a string gets a timestamp this far in the past, so that a concurrent SET wins."""
 _NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
@@ -49,7 +49,9 @@ class EvictionTombstones:
     whose purge round fails is *untracked*, and its tombstones stay.
 
     Attributes:
-        awaiting_purge: The digests of the tombstones of all lots, which will soon be purged.
+        awaiting_purge: The digests of the tombstones of all lots, which will soon be purged. The set is
+            only a hint for the choice of keys: a key in two lots leaves it with the first of them, and at
+            worst is evicted once more. ``purge`` does not use it.
         awaiting_purge_bytes: The size of these tombstones, by bucket.
         purged_below: By bucket, a timestamp above all tombstones that this node has purged. Eviction also
             purges the tombstones of clients' deletes. The timestamp is kept when the bucket stops being a
@@ -70,12 +72,12 @@ class EvictionTombstones:
         self._lots: dict[tuple[NodeId, int], _Lot] = {}
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
-        """Return a tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
+        """Return a tombstone for each victim under an ``allkeys`` policy. Raises ``ClockError``."""
         now, now_ms = self._store.timestamp_above(bucket.flushed_at), self._store.clock.wall_ms()
         backdated = now - timestamp_at(_BACKDATE_MS)
         items = []
-        for digest, _, _, name, value in choice.cold:
-            stored = value or b""
+        for victim in choice.victims:
+            digest, name, stored = victim.digest, victim.name, victim.value or b""
             # A backdated tombstone would spare the newest elements or increments, which only other replicas
             # may have.
             timestamp_min = now if digest in choice.with_elements or _may_be_crdt(stored) else backdated
@@ -90,22 +92,31 @@ class EvictionTombstones:
         """Merge tombstones into the local replica, and return the accepted ones. Raises ``StorageError``."""
         if not items:
             return []
+        keys_before = self._engine.count(bucket.space)
         # ``is_evicting`` tells listeners that these writes are evictions, and not a client's use of the keys.
-        keys, self._store.changes.is_evicting = self._engine.count(bucket.space), True
+        self._store.changes.is_evicting = True
         try:
             statuses = self._store.merge_items(items)
         finally:
             self._store.changes.is_evicting = False
-        self.count_evicted(bucket, max(0, keys - self._engine.count(bucket.space)))
+        self.count_evicted(bucket, max(0, keys_before - self._engine.count(bucket.space)))
         # The statuses up to KNOWN mean that the tombstone was merged, or was stored already.
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
     def revoke(self, items: Iterable[Item], before: Mapping[bytes, bytes | None]) -> None:
-        """Undo tombstones by restoring the version sets ``before``, unless later writes replaced them."""
+        """Undo tombstones by restoring the version sets ``before``, unless later writes replaced them.
+
+        Only the coordinator of a ``volatile`` eviction calls this, for its own tombstones that no other
+        replica has accepted so far. The result is the state of a replica that has never got the tombstone,
+        so its vector clock may shrink. If the tombstone has reached another replica after all, repair brings
+        it back, and the key is evicted. A tombstone that is already revoked is skipped.
+        """
         for digest, name, tombstone in items:
             for entry in self._engine.entries(digest):
                 if stored := _undo_tombstone(entry.value or b"", tombstone, before[digest] or b""):
-                    # A merge alone would restore nothing, because the tombstone's clock covers the values.
+                    # A merge alone would restore nothing, because the tombstone's clock covers the values. A
+                    # failure between the two writes leaves this replica without the record, and repair copies
+                    # it from the others.
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
@@ -117,14 +128,18 @@ class EvictionTombstones:
     def remove_elements(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
-        for digest, name, tombstone in items if self._engine.count_bytes(space) else ():
-            (after, last), timestamp = range_of(digest), versions.timestamp_max(tombstone)
+        if not self._engine.count_bytes(space):
+            return
+        for digest, name, tombstone in items:
+            after, last = range_of(digest)
+            timestamp = versions.timestamp_max(tombstone)
             while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
                 elements = [entry for entry in page if entry.value and entry.name.startswith(name)]
                 self._store.remove(
                     [entry for entry in elements if versions.timestamp_max(entry.value or b"") <= timestamp]
                 )
-                after, seen = page[-1].digest, seen + len(page)
+                after = page[-1].digest
+                seen += len(page)
                 if seen >= _PAGE_KEYS:
                     seen = 0
                     yield
@@ -133,10 +148,14 @@ class EvictionTombstones:
         """Remember the stored tombstones of one eviction until ``purge`` or ``untrack``."""
         self.untrack(node, number)
         # Two nodes may have chosen the same key.
-        new = [item for item in items if item[0] not in self.awaiting_purge]
+        new = [
+            (digest, name, tombstone)
+            for digest, name, tombstone in items
+            if digest not in self.awaiting_purge
+        ]
         size = sum([RECORD_BYTES + len(name) + len(tombstone) for _, name, tombstone in new])
         self._lots[node, number] = _Lot(bucket, items, size, self._store.clock.monotonic_ns() + _LOT_NS)
-        self.awaiting_purge.update([item[0] for item in new])
+        self.awaiting_purge.update([digest for digest, _, _ in new])
         self.awaiting_purge_bytes[bucket.name] += size
 
     def purge(self, node: NodeId, number: int) -> None:
@@ -151,13 +170,14 @@ class EvictionTombstones:
         # Persist the bound before the removal. A restore relies on it to skip older records, whose tombstones
         # are gone.
         self._note_purged(bucket, max(map(versions.timestamp_max, sent.values()), default=0))
-        digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
+        digests = list(sent)
+        has_elements = self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
             digests = digests[digests.index(entries[-1].digest) + 1 :]
             purgeable = [
                 entry
                 for entry in entries
-                if entry.space == bucket.space and _is_only_tombstone(entry.value, sent[entry[0]])
+                if entry.space == bucket.space and _is_only_tombstone(entry.value, sent[entry.digest])
             ]
             # A key that still has elements, such as late arrivals, keeps its tombstone. Otherwise they would
             # reappear in the next collection under that key.
@@ -177,16 +197,19 @@ class EvictionTombstones:
     def untrack(self, node: NodeId, number: int) -> None:
         """Stop waiting for a lot's ``Purge``. A later eviction or garbage collection purges it."""
         if (lot := self._lots.pop((node, number), None)) is not None:
-            self.awaiting_purge.difference_update([item[0] for item in lot.items])
+            self.awaiting_purge.difference_update([digest for digest, _, _ in lot.items])
             self.awaiting_purge_bytes[lot.bucket.name] -= lot.size
 
-    def untrack_overdue(self, *, all_of_them: bool = False) -> None:
-        """Stop tracking the lots whose ``Purge`` will not come."""
+    def untrack_overdue(self) -> None:
+        """Stop tracking the lots whose ``Purge`` has not come in time."""
         now_ns = self._store.clock.monotonic_ns()
-        for lot_id in [
-            overdue for overdue, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns
-        ]:
-            self.untrack(*lot_id)
+        for (node, number), lot in list(self._lots.items()):
+            if lot.until_ns < now_ns:
+                self.untrack(node, number)
+
+    def untrack_all(self) -> None:
+        for node, number in list(self._lots):
+            self.untrack(node, number)
 
 
 def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: int) -> bytes:
@@ -198,22 +221,26 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
         hidden_until = cleared_at_of(stored, hidden_until, now_ms)
     timestamp = max(timestamp_min, hidden_until + 1, versions.timestamp_max(stored) + 1)
-    # The result has the clock of ``stored``, and one tombstone without kind, expiry, metadata or payload.
-    return versions.replace(stored, _ACTOR, timestamp, versions.TOMBSTONE, 0, -1, b"", b"")
+    # The result has the clock of ``stored``, and the tombstone as its only value.
+    kind, expires_at_ms, metadata, payload = 0, -1, b"", b""
+    return versions.replace(
+        stored, _ACTOR, timestamp, versions.TOMBSTONE, kind, expires_at_ms, metadata, payload
+    )
 
 
 def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:
     """Replace a tombstone by the values that it superseded; empty if ``stored`` no longer has it."""
-    values, (old_entries, old_values) = versions.decode(stored)[1], versions.decode(before)
-    (tombstone,) = versions.decode(tombstone_set)[1]
+    _, values = versions.decode(stored)
+    old_entries, old_values = versions.decode(before)
+    _, (tombstone,) = versions.decode(tombstone_set)
     if tombstone not in values:
         return b""
     kept = {*values} - {tombstone}
     # A counter's later total from an actor includes the earlier one, which must not come back.
     series = {value.actor for value in kept if value.kind == typed.TOTAL}
     kept |= {value for value in old_values if value.actor not in series}
-    # Rebuild the vector clock, because the tombstone's clock may cover values that only the quorum read has
-    # seen.
+    # The tombstone was made from a quorum read, so its vector clock may cover values that only other replicas
+    # have. Keeping that clock would make a merge drop them, so rebuild it from what this replica has stored.
     seen = dict(old_entries)
     for value in kept:
         seen[value.actor] = max(value.stamp, seen.get(value.actor, 0))
@@ -222,9 +249,8 @@ def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes
 
 def _may_be_crdt(stored: bytes) -> bool:
     """Whether a key is a counter, a collection, or a number that another replica may have incremented."""
-    # These are the offsets of the string's payload in ``stored``.
-    start, stop = typed.glance(stored, 0, 0, False)[4:6]
-    return typed.is_typed(stored) or _NUMBER.fullmatch(stored, start, stop) is not None
+    _, _, _, _, payload_start, payload_stop, _ = typed.glance(stored, 0, 0, False)
+    return typed.is_typed(stored) or _NUMBER.fullmatch(stored, payload_start, payload_stop) is not None
 
 
 def _is_only_tombstone(stored: bytes | None, tombstone: bytes) -> bool:

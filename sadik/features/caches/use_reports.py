@@ -1,8 +1,9 @@
 """Reports accesses to a cache's keys to the other replicas of these keys.
 
 Any replica may evict a key, but a read does not reach every replica. So ``evictor.py`` buffers the digests of
-accessed keys here, and they are sent in bulk as ``AccessReport`` notices. A lost notice only makes keys look
-colder.
+accessed keys here, and they are sent in bulk as ``AccessReport`` notices. The evictor calls ``flush``
+whenever its table of access times advances, at least once per second. A lost notice only makes keys look less
+used.
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ def other_replicas(
             yield view.nodes[number], np.flatnonzero((replicas == number).any(axis=1))
 
 
-class UseReporter:
-    """Buffers the uses of keys at this node, and sends them to the other replicas."""
+class AccessReporter:
+    """Buffers the accesses to keys at this node, and sends them to the other replicas."""
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import Bucket
-from sadik.node.data.items import Item, has_value
+from sadik.node.data.items import Item, has_value, key_of
 from sadik.node.data.records import Record
 from sadik.node.node import Node
 from sadik.node.quorums.options import DEFAULT, RequestOptions
@@ -50,6 +50,7 @@ async def confirmed_tombstones(
         # A conversion of the bucket holds back all writes.
         if bucket.stops_writes:
             break
+        # Closing only ends the run. The transaction stays usable for ``ask`` until it is released.
         with closing(replication.begin(bucket, options, copies)) as transaction:
             records = _evictable(core, replication, transaction, keys)
         unconfirmed = {*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()}
@@ -61,7 +62,7 @@ async def confirmed_tombstones(
                 return [_delete(record, now) for record in records if record not in unconfirmed]
             copies.read_rounds += 1
             answered.clear()
-            replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), True)
+            replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), is_update=True)
             await answered.wait()
         finally:
             transaction.release()
@@ -69,11 +70,9 @@ async def confirmed_tombstones(
 
 
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
-    """Whether ``node`` was demoted, so another coordinator may have updated one of these keys."""
+    """Return True if ``node`` was demoted, and one of these keys now has another coordinator."""
     return node in core.batches.routes.for_bucket(bucket).inputs.demoted and any(
-        # The key follows the bucket's prefix and its own 2-byte length.
-        core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
-        for _, name, _ in items
+        core.routing.route(bucket.name, key_of(name), single=True) != node for _, name, _ in items
     )
 
 
@@ -94,9 +93,11 @@ def _evictable(
     """Return the records of the keys that this node coordinates, and that have no value without TTL."""
     bucket, records = transaction.bucket, []
     for key in keys:
+        # ``Unread`` has marked the record for the caller's next ``ask``. After any other error, such as an
+        # unreadable record, the key is simply not evicted.
         with suppress(Unread, SadikError):
-            # None means that this node coordinates the key.
-            if replication.route(bucket, key, ONE_NODE, DEFAULT, False) is not None:
+            # ``ONE_NODE`` asks for the coordinator of the key's updates. None means that it is this node.
+            if replication.route(bucket, key, ONE_NODE, DEFAULT, is_sent=False) is not None:
                 continue
             record = transaction.key(key)
             if not (record.stored and is_volatile(record.stored, record.flushed_at, record.now_ms)):

@@ -90,10 +90,10 @@ def step_of(sender: str, kind: int, payload: bytes) -> str:
             name = order.action.name if isinstance(order, Step) else type(order).__name__
             return f"conversion {name.lower()}"
         case Kind.EVICT:
-            order_type = type(decoded(payload, EvictRequest).order)
+            order_type = type(decoded(payload, EvictRequest).message)
             return "barrier probe" if order_type is Probe else f"eviction {_EVICTION_STEPS[order_type]}"
         case Kind.CACHE:
-            return f"eviction {_EVICTION_NOTICES[type(decoded(payload, Notice).news)]}"
+            return f"eviction {_EVICTION_NOTICES[type(decoded(payload, Notice).message)]}"
         case Kind.PROOF:
             return f"proof {decoded(payload, ProofRequest).step.name.lower()}"
     return _BY_KIND.get(kind, "")

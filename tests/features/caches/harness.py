@@ -119,8 +119,8 @@ class LocalCache:
         skipped = [{self.record(key).digest for key in keys} for keys in (leaving, nominated)]
         return self.hand.choose(wanted, *skipped, self.clock.now_ms, takes_tombstones=purges)
 
-    def cold(self, wanted: int = 1, **options: Any) -> list[str]:
+    def victims(self, wanted: int = 1, **options: Any) -> list[str]:
         return [
             entry.name[len(self.bucket.prefix) + 2 :].decode()
-            for entry in self.choose(wanted, **options).cold
+            for entry in self.choose(wanted, **options).victims
         ]

@@ -13,10 +13,10 @@ POLICIES = ["allkeys-lru", "volatile-lru"]
 @pytest.mark.parametrize("policy", POLICIES)
 def test_the_hand_takes_what_is_wanted_from_the_oldest_quarter(policy):
     cache = LocalCache(policy)
-    assert cache.cold() == []
+    assert cache.victims() == []
     cache.put(*range(9), ttl_ms=99)
     size = cache.choose().size
-    assert [cache.cold(wanted) for wanted in (size, size + 1, ALL)] == [["0"], ["0", "1"], ["0", "1", "2"]]
+    assert [cache.victims(wanted) for wanted in (size, size + 1, ALL)] == [["0"], ["0", "1"], ["0", "1", "2"]]
 
 
 @pytest.mark.parametrize(("order", "taken"), [("lru", "b"), ("lfu", "c"), ("ttl", "d"), ("random", "abcd")])
@@ -27,7 +27,7 @@ def test_each_policy_has_its_order(order, taken):
     for key in "bbcaadd":
         cache.recency.note(cache.record(key).digest)
         cache.recency.tick()
-    assert {cache.cold()[0] for _ in range(30)} == {*taken}
+    assert {cache.victims()[0] for _ in range(30)} == {*taken}
 
 
 def test_a_volatile_sample_spans_pages_and_omits_keys_deleted_meanwhile():
@@ -35,19 +35,19 @@ def test_a_volatile_sample_spans_pages_and_omits_keys_deleted_meanwhile():
     cache.put(*range(600))
     cache.put(*"abcdefghijkl", ttl_ms=99)
     for key in "abcd":
-        assert (cache.cold(purges=False), cache.cold(purges=False)) == ([], [])
-        assert next(filter(None, (cache.cold(purges=False) for _ in range(4)))) == [key]
+        assert (cache.victims(purges=False), cache.victims(purges=False)) == ([], [])
+        assert next(filter(None, (cache.victims(purges=False) for _ in range(4)))) == [key]
         assert not cache.hand.is_sampling
         cache.put(key, value=None)
-    assert any(cache.cold(purges=False) == [] and cache.hand.is_sampling for _ in range(4))
+    assert any(cache.victims(purges=False) == [] and cache.hand.is_sampling for _ in range(4))
     cache.put(*"efghijkl", value=None)
-    assert not any(cache.cold(purges=False) for _ in range(8))
+    assert not any(cache.victims(purges=False) for _ in range(8))
 
 
 def test_one_page_of_keys_with_a_ttl_is_a_sample():
     cache = LocalCache("volatile-lru")
     cache.put(*range(100), ttl_ms=99)
-    assert all(cache.cold() for _ in range(10))
+    assert all(cache.victims() for _ in range(10))
 
 
 def test_a_volatile_policy_skips_permanent_and_nominated_keys():
@@ -55,7 +55,11 @@ def test_a_volatile_policy_skips_permanent_and_nominated_keys():
     cache.hset("h", [1])
     cache.put("p")
     cache.put(*"ab", ttl_ms=99)
-    assert (cache.cold(), cache.cold(nominated="a"), cache.cold(nominated="ab")) == (["a"], ["b"], [])
+    assert (cache.victims(), cache.victims(nominated="a"), cache.victims(nominated="ab")) == (
+        ["a"],
+        ["b"],
+        [],
+    )
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -63,10 +67,10 @@ def test_tombstones_go_first_if_they_can_be_purged(policy):
     cache = LocalCache(policy)
     cache.put(*"abcd", ttl_ms=99)
     cache.put(*"xy", value=None)
-    assert sorted(cache.cold()) == sorted(cache.cold(ALL)) == ["x", "y"]
-    assert (cache.cold(leaving="xy"), cache.hand.dead_share) == (["a"], 0)
-    assert cache.cold(purges=False) == ["a"]
-    assert cache.hand.dead_share == pytest.approx(1 / 3 / 8, rel=0.1)
+    assert sorted(cache.victims()) == sorted(cache.victims(ALL)) == ["x", "y"]
+    assert (cache.victims(leaving="xy"), cache.hand.tombstone_fraction) == (["a"], 0)
+    assert cache.victims(purges=False) == ["a"]
+    assert cache.hand.tombstone_fraction == pytest.approx(1 / 3 / 8, rel=0.1)
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -75,7 +79,7 @@ def test_flushed_records_need_no_tombstone(policy):
     cache.put(*"ab")
     cache.bucket.flushed_at = cache.record("a").value.stamp
     choice = cache.choose(ALL)
-    assert ([entry.digest for entry in choice.flushed], choice.cold) == ([cache.record("a").digest], [])
+    assert ([entry.digest for entry in choice.flushed], choice.victims) == ([cache.record("a").digest], [])
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -86,7 +90,7 @@ def test_only_allkeys_takes_elements_without_a_live_key(policy, has_tombstone):
     cache.put("h", value=None)
     if not has_tombstone:
         cache.store.engine.remove(cache.record("h").digest)
-    assert cache.cold(purges=False) == ["h"] * (policy == "allkeys-lru")
+    assert cache.victims(purges=False) == ["h"] * (policy == "allkeys-lru")
 
 
 @pytest.mark.parametrize(("fields", "keys"), [(7, 2), (8, 1)])
@@ -96,19 +100,19 @@ def test_a_collection_that_is_too_large_to_weigh_ends_the_choice(monkeypatch, fi
     cache.hset("h", range(fields))
     cache.put(*range(7))
     choice = cache.choose(ALL)
-    assert (len(choice.cold), choice.records, choice.size == ALL) == (keys, keys + fields, keys == 1)
+    assert (len(choice.victims), choice.records, choice.size == ALL) == (keys, keys + fields, keys == 1)
     assert choice.with_elements == {cache.record("h").digest}
 
 
 @pytest.mark.parametrize("together", [True, False])
 def test_the_hand_jumps_only_if_another_has_taken_a_key_of_its_page(together):
     hand = LocalCache(together=together).hand
-    hand._before, hand._after = first, last = b"a" * 16, b"aa" + b"b" * 14
+    hand._page_start, hand._page_end = first, last = b"a" * 16, b"aa" + b"b" * 14
     hand.jump_if_overlapping([first, b"c" * 16])
-    assert hand._after == last
+    assert hand._page_end == last
     hand.jump_if_overlapping([last])
-    assert hand._after != last
-    assert hand._after.startswith(b"aa") == together
+    assert hand._page_end != last
+    assert hand._page_end.startswith(b"aa") == together
 
 
 @pytest.mark.parametrize("page_bytes", [200, ALL])

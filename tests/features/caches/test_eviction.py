@@ -362,6 +362,6 @@ def test_the_wait_for_a_purge_ends_when_it_succeeds_is_impossible_or_the_cache_h
     evictor._protocol = Mock(
         has_failed=has_failed, are_all_replicas_up=are_up, bytes_of=lambda _: 900 + growth
     )
-    cache = _CacheState(Mock(), Mock(), share=1000, ceiling=950, excludes=excludes, throttled_at=900)
-    evictor._check_throttle(cache)
-    assert (cache.throttled_at > 0, cache.ceiling == 950, cache.has_given_up) == (waits, waits, has_given_up)
+    cache = _CacheState(Mock(), Mock(), share=1000, ceiling=950, excludes=excludes, stalled_bytes=900)
+    evictor._update_stall(cache)
+    assert (cache.stalled_bytes > 0, cache.ceiling == 950, cache.has_given_up) == (waits, waits, has_given_up)

@@ -95,7 +95,7 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
     async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
-            for used, is_due, stored, room in [
+            for used, is_new_second, stored, room in [
                 (79, True, 21, math.inf),
                 (80, False, 21, 21),
                 (91, True, 30, 21),
@@ -107,7 +107,7 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
             ]:
                 evictor._store = SimpleNamespace(memory=SimpleNamespace(used_bytes=used, bytes_max=100))
                 evictor._protocol.bytes_of = lambda bucket, stored=stored: stored * MIB
-                evictor._fit_memory(state, is_due=is_due)
+                evictor._fit_memory(state, is_new_second=is_new_second)
                 assert state.memory_cap == pytest.approx(room * MIB)
 
     run(scenario())

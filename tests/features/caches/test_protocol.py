@@ -55,16 +55,16 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
     async def scenario():
         async with by_hand() as (cache, replicas):
             await delete_keys(cache, purges=purges)
-            assert (replicas.has_purgeable_lots, replicas.is_busy) == (False, True)
+            assert (replicas.has_purgeable_lots, replicas.has_backlog) == (False, True)
             await replicas.run_purge_round()
-            assert (replicas.has_purgeable_lots, replicas.is_busy, replicas.removing_elements) == (
+            assert (replicas.has_purgeable_lots, replicas.has_backlog, replicas.removing_elements) == (
                 purges,
                 False,
                 [],
             )
             assert (cache.tombstones(), pending(cache)) == (3, 3 * purges)
             monkeypatch.setattr("sadik.features.caches.protocol._AWAITING_PURGE_MAX", 1)
-            assert replicas.is_busy == purges
+            assert replicas.has_backlog == purges
             await replicas.run_purge_round()
             await cache.one.pass_s(0.01)
             assert (cache.size() == 0, pending(cache), replicas.has_failed) == (purges, 0, False)

@@ -91,7 +91,10 @@ def test_pending_tombstones_count_once_until_they_are_overdue(seconds, all_of_th
         tombstones.add_lot(node, 1, cache.bucket, items)
     assert tombstones.awaiting_purge_bytes.total() == size > 0
     cache.clock.monotonic_ns = lambda: seconds * 10**9
-    tombstones.untrack_overdue(all_of_them=all_of_them)
+    if all_of_them:
+        tombstones.untrack_all()
+    else:
+        tombstones.untrack_overdue()
     assert (len(tombstones.awaiting_purge), tombstones.awaiting_purge_bytes.total()) == (stays, size * stays)
 
 
