@@ -1,6 +1,6 @@
 """Does a node recover from a short stop, if its clients send each slow request again?
 
-One node does 300 requests a second. It stands still from second 4 to second 6. A client that has no answer
+One node serves 300 requests per second. It pauses from second 4 to second 6. A client that has no answer
 after 1 s may send its request once more. Above half of the node's capacity, these repeats keep the node
 overloaded after the stop has ended. This is a metastable failure.
 """

@@ -40,7 +40,7 @@ class TraceOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         salt: The secret of the hashes of keys, as 32 hexadecimal digits. All nodes of a trace need the same.
-        processor_ms_max: The time that the node may spend on making the lines.
+        processor_ms_max: The CPU time that the node may spend on the trace.
     """
 
     salt: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$", max_length=32)]
@@ -58,7 +58,7 @@ class TracePiece(TypedDict):
         bytes: The size of all lines so far.
         ended: The limit that has ended the trace; empty while it is recording.
         until_us: The Unix time at which it has ended, or the present time.
-        processor_ms: The time that the node has spent on the lines.
+        processor_ms: The CPU time that the node has spent on the trace.
     """
 
     trace: str

@@ -57,10 +57,10 @@ _VALUE: Final[Body[None]] = Body(
     None, "*/*", description="The value, at most {limits.value_bytes_max} bytes, of any content type."
 )
 _PROPERTIES: Final = Body(keys.BucketProperties, is_required=True)
-_NEW_PROPERTIES: Final = RawJson(keys.BucketProperties, "The properties as they are now.")
-_DELETED: Final = NoContent("It does not exist any more.")
-_CONTENT: Final = f"What is in it; of many elements at most {PAGE_MAX}."
-_CHANGED: Final = "What was done."
+_NEW_PROPERTIES: Final = RawJson(keys.BucketProperties, "The updated properties.")
+_DELETED: Final = NoContent("The key no longer exists.")
+_CONTENT: Final = f"The contents, with at most {PAGE_MAX} elements."
+_CHANGED: Final = "The result of the change."
 _WRITE_ERRORS: Final = (409, 422, 503, 507)
 
 
@@ -143,7 +143,7 @@ class Route(Enum):
         Endpoint("DELETE", ADMIN, NO_BODY, NoContent("The bucket is removed."), bucket_routes.remove,
                  "removeBucket", (404, 503, 507)))
     CONVERSION = ("/v1/conversions/{bucket}", _PLAIN,
-        Endpoint("DELETE", ADMIN, NO_BODY, NoContent("The bucket stays as it was."),
+        Endpoint("DELETE", ADMIN, NO_BODY, NoContent("The bucket is unchanged."),
                  bucket_routes.cancel_conversion, "cancelConversion", (404, 503, 507)))
 
     # Reports and operator commands.
@@ -173,7 +173,7 @@ class Route(Enum):
     STAGE = ("/v1/layout/stage", _WITH_QUERY,
         Endpoint("POST", OPERATE, Body(operator.Change), Json(layout.Plan), operator.stage,
                  "stageChange", (404, 503)),
-        Endpoint("DELETE", OPERATE, NO_BODY, Json(layout.Plan, "The plan without it."), operator.revert,
+        Endpoint("DELETE", OPERATE, NO_BODY, Json(layout.Plan, "The remaining plan."), operator.revert,
                  "revertLayout", (404, 409, 503), parameters.REVERT))
     LINKS = ("/v1/links", _PLAIN,
         Endpoint("POST", OPERATE, Body(operator.LinksOrder), Json(overview.Links), operator.cut_sites,
@@ -196,11 +196,11 @@ class Route(Enum):
         Endpoint("POST", OPERATE, Body(operator.RepairOrder), Json(cluster.RepairStatus), operator.repair,
                  "repair", (404, 503)))
     TRACE = ("/v1/trace", _WITH_QUERY,
-        Endpoint("GET", OPERATE, NO_BODY, Json(TracePiece, "Its state and its lines."), trace_routes.read,
-                 "readTrace", (404,), parameters.READ_TRACE),
-        Endpoint("POST", OPERATE, Body(TraceOrder), Json(TracePiece, "It has begun."), trace_routes.begin,
-                 "beginTrace", (404, 409)),
-        Endpoint("DELETE", OPERATE, NO_BODY, NoContent("Done, or done before."), trace_routes.drop,
+        Endpoint("GET", OPERATE, NO_BODY, Json(TracePiece, "The state of the trace, and its next lines."),
+                 trace_routes.read, "readTrace", (404,), parameters.READ_TRACE),
+        Endpoint("POST", OPERATE, Body(TraceOrder), Json(TracePiece, "The trace has started."),
+                 trace_routes.begin, "beginTrace", (404, 409)),
+        Endpoint("DELETE", OPERATE, NO_BODY, NoContent("The trace no longer exists."), trace_routes.drop,
                  "dropTrace", (404,), parameters.DROP_TRACE))
     LEAVE = ("/v1/leave", _PLAIN,
         Endpoint("POST", OPERATE, Body(operator.Nothing), Json(cluster.Members), operator.leave,
@@ -210,22 +210,22 @@ class Route(Enum):
     CHECKPOINTS = ("/v1/checkpoints", _WITH_QUERY,
         Endpoint("GET", OPERATE, NO_BODY, responses.FILE_PIECE, backup_routes.read_checkpoint,
                  "readCheckpoint", (404, 503), parameters.READ_CHECKPOINT),
-        Endpoint("POST", OPERATE, backup_routes.CHECKPOINT_ORDER, RawJson(Checkpoint, "What to copy."),
+        Endpoint("POST", OPERATE, backup_routes.CHECKPOINT_ORDER, RawJson(Checkpoint, "The files to copy."),
                  backup_routes.hold_checkpoint, "holdCheckpoint", (404, 503)),
-        Endpoint("DELETE", OPERATE, NO_BODY, NoContent("Done, or done before."),
+        Endpoint("DELETE", OPERATE, NO_BODY, NoContent("The trace no longer exists."),
                  backup_routes.release_checkpoint,
                  "releaseCheckpoint", (404, 503), parameters.RELEASE_CHECKPOINT))
     RESTORE = ("/v1/restore", _WITH_QUERY,
-        Endpoint("POST", OPERATE, backup_routes.PACKET, RawJson(Restored, "What was merged."),
+        Endpoint("POST", OPERATE, backup_routes.PACKET, RawJson(Restored, "The result of the merge."),
                  backup_routes.restore, "restore", (404, 503, 507), parameters.RESTORE))
     RESTORE_CONFIG = ("/v1/restore/config", _WITH_QUERY,
         Endpoint("POST", OPERATE, backup_routes.CONFIG_ORDER,
-                 Json(RestoredConfig, "What was added.", no_cache=False), backup_routes.restore_config,
-                 "restoreConfig", (404, 503)))
+                 Json(RestoredConfig, "The users and settings that were added or skipped.", no_cache=False),
+                 backup_routes.restore_config, "restoreConfig", (404, 503)))
     LINES = ("/v1/lines/{bucket}", _BULK,
         Endpoint("GET", READ, NO_BODY, responses.EXPORT_PAGE, backup_routes.export_keys,
                  "exportKeys", (404, 503), parameters.EXPORT),
-        Endpoint("POST", WRITE, backup_routes.JSON_LINES, Json(Imported, "What was written.", no_cache=False),
+        Endpoint("POST", WRITE, backup_routes.JSON_LINES, Json(Imported, "The outcome.", no_cache=False),
                  backup_routes.import_keys, "importKeys", (404, *_WRITE_ERRORS), parameters.IMPORT),
         Endpoint("DELETE", WRITE, NO_BODY, NoContent("Deleted."), backup_routes.delete_upload,
                  "deleteUpload", (404, 503), parameters.DELETE_UPLOAD))
@@ -233,7 +233,7 @@ class Route(Enum):
     # Users.
     USERS = ("/v1/users", _PLAIN,
         Endpoint("GET", OPERATE, NO_BODY, Json(Users), user_routes.list_users, "readUsers"),
-        Endpoint("POST", OPERATE, Body(user_routes.UserOrder), Json(User, "The user as they are now."),
+        Endpoint("POST", OPERATE, Body(user_routes.UserOrder), Json(User, "The updated user."),
                  user_routes.change_user, "orderUser", _WRITE_ERRORS))
 
     # Probes, metrics and the dashboard.

@@ -15,13 +15,14 @@ class CheckpointFile(TypedDict):
 
 
 class Checkpoint(TypedDict):
-    """Files that are held for a copy.
+    """Files that are pinned for a backup.
 
     Attributes:
         path: The directory of the files.
-        pending: The node still copies its engine, so there are no files yet. Ask again with ``checkpoint``.
-        conversions: Changes with each conversion of a bucket. Checkpoints fit together only if no conversion
-            lies between them.
+        pending: The node is still copying its engine's data, so there are no files yet. Ask again with
+            ``checkpoint``.
+        conversions: Changes with each conversion of a bucket. Checkpoints are compatible only if they have
+            the same value.
         contents: Small files by name, in base64.
     """
 
@@ -40,10 +41,10 @@ class Restored(TypedDict):
         keys: All records of the request: keys, elements of collections, and tombstones.
         live: Keys that have their values of the backup now. Deleted and expired keys do not count.
         newer: Keys that have a later value or delete.
-        hidden: Records that were left out, because their bucket was flushed after they were written.
+        hidden: Records that were skipped, because their bucket was flushed after they were written.
         flushed: The first of these buckets.
-        kept: Keys that an exact bucket keeps with another value.
-        outdated: Keys that were left out, because the cluster has them or has deleted them.
+        kept: Keys that a strongly consistent bucket keeps with another value.
+        outdated: Keys that were skipped, because the cluster has them or has deleted them.
         warnings: For a request without a body, the reasons why deleted keys may come back.
         is_first: For such a request, whether the cluster has never had data of the backup's cluster.
     """

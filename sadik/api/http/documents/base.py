@@ -34,11 +34,11 @@ class Problem(TypedDict, total=False):
     """An error (RFC 9457).
 
     Attributes:
-        code: A word for programs, which stays the same in later versions.
+        code: A machine-readable error code, which is stable across versions.
         outcome: Refused: nothing was changed. Unknown: a write may have been applied.
         retry_after_ms: Time until the next request is allowed (429).
         permanent: From `/v1/can-stop`: whether waiting cannot improve the outcome.
-        holds: Type of a key that is of another type than the request needs, as TYPE names it.
+        holds: The key's actual type, as TYPE reports it, if the request needs another.
         path: Path at which this key can be read.
         line: Number of the line of an import that failed, from 1.
     """

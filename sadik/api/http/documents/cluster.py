@@ -11,19 +11,19 @@ from sadik.api.http.documents.layout import Step
 
 
 class CanStop(TypedDict):
-    """The answer for a node that may be stopped."""
+    """The response for a node that may be stopped."""
 
     node: str
     can_stop: Literal[True]
 
 
 class Process(TypedDict):
-    """A member of the cluster, as the node that answers sees it: a node, or one process of a node.
+    """A member of the cluster, as the contacted node sees it: a node, or one process of a node.
 
     Attributes:
-        shared_resp: Only for a further process: the node's address for Redis clients.
-        shared_http: Only for a further process: the node's address for HTTP.
-        passed_over: Only while the member is up and other replicas coordinate its keys: the reason.
+        shared_resp: Only for an additional process: the node's address for Redis clients.
+        shared_http: Only for an additional process: the node's address for HTTP.
+        passed_over: The reason for the demotion, if the member is up but demoted.
     """
 
     node: str
@@ -67,8 +67,7 @@ class NodeMoves(TypedDict):
     """Progress of one node.
 
     Attributes:
-        surplus: Partitions that the layout no longer gives to the node, and whose data it still has to give
-            back.
+        surplus: Partitions that are no longer assigned to the node, and whose data it must still hand off.
     """
 
     node: str
@@ -83,7 +82,7 @@ class NodeMoves(TypedDict):
 
 
 class Work(TypedDict):
-    """A node's work on many keys, beside a move.
+    """A node's bulk background work, other than rebalancing.
 
     Attributes:
         name: Such as conversion, refill, repair or Merkle trees.
@@ -97,13 +96,13 @@ class Work(TypedDict):
 
 
 class Moves(TypedDict):
-    """The running move of data, or the last one.
+    """The current or last rebalancing.
 
     Attributes:
-        step: Copying: new replicas get the data. Switching: reads go to the new replicas. Settled: the new
-            layout alone counts.
-        running: False once nothing moves, and nothing is left to give back.
-        waits_for: The reason why the move waits, or empty.
+        step: Copying: new replicas get the data. Switching: reads go to the new replicas. Settled: only the
+            new layout is in effect.
+        running: False once all data is copied, and former replicas have handed theirs off.
+        waits_for: The reason why rebalancing is blocked, or empty.
         bytes_per_second_max: Limit of each node; 0 for none.
     """
 
@@ -134,7 +133,7 @@ class HintOwner(TypedDict):
 
 
 class Hints(TypedDict):
-    """Hints that the node keeps for others."""
+    """The hints that the node stores for other nodes."""
 
     owners: list[HintOwner]
     stored: int
@@ -145,12 +144,12 @@ class Hints(TypedDict):
 
 
 class RepairStatus(TypedDict):
-    """The running round of comparison with other replicas, or the last one.
+    """The current or last round of anti-entropy.
 
     Attributes:
-        peer: The node that is compared with, or empty.
+        peer: The peer of the current exchange, or empty.
         partitions_unbuilt: Partitions that could not be compared yet, because a Merkle tree was not built.
-        complete: False while other replicas bring back data that the node's disk has lost.
+        complete: False while the node is being refilled after a data loss.
     """
 
     running: bool

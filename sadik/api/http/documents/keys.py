@@ -19,28 +19,28 @@ class Entry(TypedDict):
 
 
 class Ballot(TypedDict):
-    """The right of a node to own an exact partition. The higher number wins. 0 is no ballot."""
+    """An election term of a strongly consistent partition. The higher number wins. 0 is no ballot."""
 
     number: int
     node: str
 
 
 class Position(TypedDict):
-    """A point in the history of an exact partition."""
+    """A point in the history of a strongly consistent partition."""
 
     ballot: Ballot
     stamp: Hexadecimal
 
 
 class ExactReplica(TypedDict):
-    """One node's state of an exact partition.
+    """One node's state of a strongly consistent partition.
 
     Attributes:
         role: A candidate holds an election, or waits for a majority to follow.
         promised: The replica takes no writes under a lower ballot.
-        condition: A sound copy has exactly the records of its position. A doubted copy may have lost some.
-            In a mixed copy some records are from a later position. An incomplete copy is being filled for
-            the first time, or emptied.
+        condition: A ``sound`` copy has exactly the records of its position. A ``doubted`` copy may have lost
+            some. A ``mixed`` copy has some records of a later position. An ``incomplete`` copy is being
+            filled for the first time, or emptied.
         is_voter: False for a new replica, and for one that has lost data, until it has all records.
     """
 
@@ -52,10 +52,10 @@ class ExactReplica(TypedDict):
 
 
 class Ownership(TypedDict):
-    """The newest state of an exact partition that any replica reports.
+    """The newest state of a strongly consistent partition that any replica reports.
 
     Attributes:
-        owner: Null if no replica that answers has an owner.
+        owner: The leader, or null if no responding replica knows one.
         voters: One set of nodes, or the old and the new set while the replicas change.
     """
 
@@ -68,9 +68,9 @@ class Replica(TypedDict):
     """One node's state of a key.
 
     Attributes:
-        state: Hinted: kept for another node. Unknown: the node does not answer.
+        state: ``hinted``: stored for another node. ``unknown``: the node does not respond.
         holds: Type of the key on this node; empty without a value, or from an earlier version.
-        exact: Only in an exact bucket, from a node that answers.
+        exact: Only in a strongly consistent bucket, from a node that answers.
     """
 
     node: str
@@ -126,7 +126,7 @@ class BucketList(TypedDict):
 
 
 class Use(TypedDict, total=False):
-    """Use of the limits in the whole cluster.
+    """Cluster-wide usage, compared with the limits.
 
     Attributes:
         user_bytes_left: In a bucket's document, the unused part of the requesting user's quota.
@@ -140,28 +140,29 @@ class Use(TypedDict, total=False):
 class BucketProperties(Struct, forbid_unknown_fields=True):
     """Properties of a bucket.
 
-    A PUT resets those that it leaves out, except ``slots``, ``consistent``, ``together`` and ``partition``. A
-    change of these, or of ``tags``, copies all keys, for which it needs all nodes.
+    A PUT resets the omitted ones, except ``slots``, ``consistent``, ``together`` and ``partition``. A
+    change of these, or of ``tags``, copies all keys, and requires all nodes to be up.
 
     Attributes:
-        n: Replicas of a key, or those in each site: the zones of nodes.
+        n: The number of replicas of a key, in total or by site (zone).
         ttl_ms: Time to live of values that are written without one; null for none.
-        tags: Left out of answers if it is false.
-        slots: Keys are placed by their slots of Redis Cluster. Left out of answers if it is false.
-        consistent: The bucket is exact. It then has no r, w, pr and pw. Left out of answers if it is false.
-        together: All keys are in one partition. Left out of answers if it is false.
-        partition: The partition of a bucket that is together. Without it the node chooses one.
+        tags: Omitted from responses if false.
+        slots: Keys are placed by their Redis Cluster hash slots. Omitted from responses if false.
+        consistent: The bucket is strongly consistent. It then has no r, w, pr and pw. Omitted from responses
+            if false.
+        together: All keys are in one partition. Omitted from responses if false.
+        partition: The partition of a single-partition (``together``) bucket. By default the node chooses one.
         requests_per_second: Limit of the whole cluster; null for none.
         bytes_max: Limit of the whole cluster; null for none.
-        evict: At ``bytes_max`` the bucket drops its coldest keys. Left out of answers if it is false.
-        updates: The coordinators of writes whose answer depends on the old value, such as INCR. ``spread``:
+        evict: At ``bytes_max`` the bucket evicts keys. Omitted from responses if false.
+        updates: The coordinators of read-modify-write commands, such as INCR. ``spread``:
             one for each key. ``one``: the same for all keys. ``anywhere``: any node that holds the key. Null
             is ``spread`` until the first transaction on keys of several partitions, and ``one`` from then on.
-        eviction: The keys that a cache drops, as in maxmemory-policy of Redis. By default allkeys-lru.
-        resolver: The installed function that makes one value of siblings, for Redis' commands and the Python
-            client. Null is ``newest``, which answers leave out.
-        home: The site whose replicas run all commands, or lead an exact bucket; null for none.
-        use: Only in answers, for a bucket with limits.
+        eviction: The eviction policy of a cache, like Redis's maxmemory-policy. By default allkeys-lru.
+        resolver: The installed function that resolves siblings for Redis commands and the Python client. Null
+            means ``newest``, which responses omit.
+        home: The site whose replicas run all commands, or lead a strongly consistent bucket; null for none.
+        use: Only in responses, for a bucket with limits.
     """
 
     n: Annotated[int, Meta(ge=1, le=16)] | dict[str, Positive] = 3

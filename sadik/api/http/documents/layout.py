@@ -16,7 +16,7 @@ class StagedChange(_Replacing):
 
     Attributes:
         node: Empty for the action `placement`.
-        with: The node that takes the place of `node`.
+        with: The node that replaces ``node``.
     """
 
     action: Literal["join", "leave", "weight", "replace", "placement"]
@@ -31,8 +31,8 @@ class LayoutNode(TypedDict):
 
     Attributes:
         partitions: Number of partitions that the node holds.
-        first: Number of those for which it is the first replica.
-        share: Part of all replicas, 0 to 1.
+        first: Number of partitions for which it is the first replica.
+        share: The node's fraction of all replicas, 0 to 1.
         tokens: Number of its tokens, if the placement is `tokens`.
     """
 
@@ -54,7 +54,7 @@ class Layout(TypedDict):
     """The nodes that hold each partition.
 
     Attributes:
-        assignment: Numbers of nodes, uint16 little-endian, `width` for each partition.
+        assignment: Node indexes as little-endian uint16, ``width`` per partition.
     """
 
     version: int
@@ -74,7 +74,7 @@ class Tokens(TypedDict):
 
     Attributes:
         tokens: Ascending, uint64 little-endian.
-        owners: For each token the place of its node in `nodes`, uint16 little-endian.
+        owners: For each token, the index of its node in ``nodes``, as little-endian uint16.
     """
 
     version: int
@@ -113,8 +113,8 @@ class Plan(TypedDict):
     """Effects of a commit of the planned changes.
 
     Attributes:
-        duration_ms: An estimate, by the latest pace.
-        under_way: The move that a commit waits for, or empty.
+        duration_ms: An estimate from the latest transfer rate.
+        under_way: The rebalancing that must finish before a commit, or empty.
     """
 
     version: int

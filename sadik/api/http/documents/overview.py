@@ -13,7 +13,7 @@ class Rates(TypedDict):
     """Requests of the last ten seconds.
 
     Attributes:
-        per_second: Requests a second.
+        per_second: Requests per second.
     """
 
     per_second: float
@@ -26,7 +26,7 @@ class TotalRates(Rates):
     """Requests to all nodes in the last ten seconds.
 
     Attributes:
-        per_second: Requests a second.
+        per_second: Requests per second.
         history: Requests in each second of the last minute, the oldest first.
     """
 
@@ -58,7 +58,7 @@ class SiblingKeys(TypedDict):
 
     Attributes:
         keys: An estimate of their number.
-        most: The most values of one key.
+        most: The largest number of siblings of a key.
     """
 
     keys: int
@@ -94,11 +94,11 @@ class LiveReplicas(TypedDict):
 
 
 class ExactPartitions(TypedDict):
-    """Numbers of partitions, summed over all exact buckets.
+    """Numbers of partitions, summed over all strongly consistent buckets.
 
     Attributes:
-        owned: Partitions whose requests the node runs.
-        ownerless: Partitions that the node should hold, and of which it knows no owner.
+        owned: Partitions that the node leads.
+        ownerless: Partitions that the node should hold, and whose leader it does not know.
         behind: Partitions that the node should hold, and in which it cannot confirm writes now.
     """
 
@@ -111,25 +111,25 @@ class Report(TypedDict):
     """A node's report on itself.
 
     Attributes:
-        clock_offset_ms: Lead of the node's wall clock over that of the node that answers.
-        clock_ahead_ms: Lead of the clock that stamps the node's writes over its wall clock.
+        clock_offset_ms: How far the node's wall clock is ahead of that of the contacted node.
+        clock_ahead_ms: How far the node's hybrid logical clock is ahead of its wall clock.
         cpu: Share of one core. The node may use several.
-        build: A digest of the node's sources, which tells builds of one version apart. Empty before 0.4.0.
+        build: A digest of the node's sources, which distinguishes builds of one version. Empty before 0.4.0.
         open_files_max: Limit of `open_files`, which includes connections; 0 for none.
         limits_hit: The labels of `sadik_limit_hits_total` that have risen in the last ten minutes.
-        bottlenecks: What has slowed the node down in the last minute, each kind with a detail or none.
-        is_open: Whether other machines reach the node, and it wants no secret.
+        bottlenecks: What has slowed the node down in the last minute, by kind, with optional details.
+        is_open: Whether other machines can reach the node without authentication.
         is_terminating: Whether `/v1/can-stop?terminating=1` has just announced the node's stop.
         certificate_ends_ms: Null without TLS.
-        resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
+        resp_cluster: The address advertised to Redis Cluster clients; empty without such a port.
         resp_cluster_is_local: Whether only clients on the node's machine reach that address.
         disk_free_bytes: Null for a node that keeps all data in memory.
-        disk_size_bytes: Bytes that ordinary users may have on the disk.
+        disk_size_bytes: The disk capacity available to unprivileged users.
         keys: Keys that the node holds. The number in `status` also counts elements and tombstones.
-        read_repairs: Replicas that reads have found behind, and repaired, since the start.
-        status: The answer of `/v1/status`.
+        read_repairs: The number of read repairs since the node started.
+        status: The response of ``/v1/status``.
         processes_wait: The reason why the node does not have the wanted number of processes yet.
-        exact: Only if there are exact buckets.
+        exact: Only if there are strongly consistent buckets.
     """
 
     version: str
@@ -200,7 +200,7 @@ class Staleness(TypedDict):
 
     Attributes:
         reads: Number of reads since the nodes started.
-        observed: Part of them that missed a write which had begun before.
+        observed: The fraction of reads that missed an earlier write.
         predicted: Empty until there were reads and writes.
     """
 
@@ -214,7 +214,7 @@ class OverviewTotal(TypedDict):
 
     Attributes:
         keys: An estimate of the number of keys, each counted once.
-        keys_are_all: False if no replica of some keys answers, so that there are more keys.
+        keys_are_all: False if the count is incomplete, because no replica of some keys responds.
         stored_bytes: Bytes on all disks together.
     """
 
@@ -241,7 +241,7 @@ class Event(TypedDict):
     """An event in the nodes' logs.
 
     Attributes:
-        time_ms: Time by the clock of the node that answers.
+        time_ms: Time by the clock of the contacted node.
         nodes: Nodes whose logs have the event.
     """
 
@@ -331,7 +331,7 @@ class QueueGroup(TypedDict):
 
 
 class QueueSize(TypedDict):
-    """A list or a stream. Names are cut at 200 bytes, and percent-encoded."""
+    """A list or a stream. Names are truncated to 200 bytes, and percent-encoded."""
 
     bucket: str
     key: str
@@ -361,11 +361,11 @@ class Overview(TypedDict):
     """The state of the whole cluster.
 
     Attributes:
-        node: The node that answers.
-        troubles: The worst first.
+        node: The contacted node.
+        troubles: The health problems, most severe first.
         events: The newest first.
-        exact: Only if there are exact buckets.
-        together: The 16 largest buckets that are together, if there are any.
+        exact: Only if there are strongly consistent buckets.
+        together: The 16 largest single-partition buckets, if there are any.
         buckets, queues: The 20 largest ones.
         links: Only in a demo with several sites.
     """
@@ -404,11 +404,11 @@ class History(TypedDict):
 
     Attributes:
         start_ms: Time at which the first step began.
-        per_second: Requests a second.
-        p50_ms: Half of the requests were faster.
-        p99_ms: 99 of 100 requests were faster.
+        per_second: Requests per second.
+        p50_ms: The median latency.
+        p99_ms: The 99th percentile of latency.
         failed: Requests that the cluster could not serve.
-        hints: Hints that waited.
+        hints: Undelivered hints.
         marks: The oldest first.
     """
 

@@ -46,7 +46,7 @@ class Hash(Page):
 
 
 class ScoredMember(TypedDict):
-    """A member of a sorted set. Only a read of named members tells ranks."""
+    """A member of a sorted set. Ranks are returned only when reading specific members."""
 
     member: str
     score: Score

@@ -12,10 +12,10 @@ class User(TypedDict, total=False):
     """A user, with names of buckets that are percent-encoded.
 
     Attributes:
-        read: Buckets that the user may read: names, or beginnings of names with a `*` behind.
+        read: Buckets that the user may read: names, or prefixes followed by ``*``.
         write: Buckets that the user may write.
         admin: Buckets whose properties the user may change.
-        password: A new password that the node has drawn.
+        password: A newly generated password.
         token: A new token.
     """
 

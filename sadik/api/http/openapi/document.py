@@ -40,10 +40,11 @@ def document(limits: HttpLimits) -> JsonObject:
             "version": __version__,
             "license": {"name": "MIT", "identifier": "MIT"},
             "description": (
-                "An eventually consistent key-value store. A read gives every concurrent value (sibling) of "
-                "a key and a context; a write that hands the context back replaces exactly what that read "
-                "saw, and a write without one becomes a sibling. Counters and collections are "
-                "changed in place, by many at once, and need no context. Buckets and keys are any bytes, "
+                "An eventually consistent key-value store. A read returns all concurrent values (siblings) "
+                "of a key, and a context. A write with that context replaces exactly the values that the "
+                "read returned, and a write without one adds a sibling. Counters and collections are CRDTs, "
+                "which accept concurrent updates and need no context. Buckets and keys are arbitrary "
+                "bytes, "
                 "percent-encoded in paths and in JSON. Errors are problem documents (RFC 9457)."
             ),
         },
@@ -55,7 +56,7 @@ def document(limits: HttpLimits) -> JsonObject:
             "headers": responses.HEADERS,
             "responses": {
                 "Problem": {
-                    "description": "What is wrong, whose fault it is, and whether anything was changed.",
+                    "description": "The error, its cause, and whether anything was changed.",
                     "content": {problems.MEDIA_TYPE: {"schema": reference(Problem)}},
                 }
             },
@@ -63,12 +64,12 @@ def document(limits: HttpLimits) -> JsonObject:
                 "bearer": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "The secret of the nodes, or a user's token.",
+                    "description": "The cluster secret, or a user's token.",
                 },
                 "basic": {
                     "type": "http",
                     "scheme": "basic",
-                    "description": "A user and the password; or any name and the secret of the nodes.",
+                    "description": "A user name and password, or any name and the cluster secret.",
                 },
             },
         },

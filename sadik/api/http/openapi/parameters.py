@@ -36,39 +36,47 @@ def _shared(*names: str) -> list[JsonObject]:
 
 
 SHARED: Final = {
-    "bucket": _path("bucket", "Any bytes, percent-encoded. 1 to 255 bytes."),
-    "key": _path("key", "Any bytes, percent-encoded. 1 to 65535 bytes; a bare slash is part of the key."),
+    "bucket": _path("bucket", "Arbitrary bytes, percent-encoded. 1 to 255 bytes."),
+    "key": _path(
+        "key", "Arbitrary bytes, percent-encoded. 1 to 65535 bytes; a bare slash is part of the key."
+    ),
     "only_unset": _header(
         bodies.ONLY_UNSET_HEADER,
-        "`true` skips the properties that anybody has set before, even to their defaults.",
+        "`true` skips the properties that were set before, even to their defaults.",
     ),
     "r": _query(
         "r",
-        "Replies a read waits for; at most the replicas there are. Or a majority of the copies in the "
-        "near site, or in each. In an exact bucket, 1 asks for a fast read that may be old.",
+        "The read quorum: a number of replicas, or a majority in the `local` site or in `each` site. In a "
+        "strongly consistent bucket, 1 requests a fast read that may be stale.",
         _QUORUM,
     ),
-    "w": _query("w", "Acknowledgements a write waits for, likewise.", _QUORUM),
+    "w": _query("w", "The write quorum, in the same format as r.", _QUORUM),
     "pr": _query("pr", "The same as r, counting primaries only.", _POSITIVE),
     "pw": _query("pw", "The same as w, counting primaries only.", _POSITIVE),
-    "timeout_ms": _query("timeout_ms", "After this time the answer is 503.", _POSITIVE),
+    "timeout_ms": _query("timeout_ms", "The timeout, after which the response is 503.", _POSITIVE),
     "ttl_ms": _query("ttl_ms", "Time to live of the value.", _POSITIVE),
     "explain": _query(
-        "explain", "Where the key lives, instead of its value.", {"enum": ["", "1", "true", "0", "false"]}
+        "explain",
+        "Return the key's replicas instead of its value.",
+        {"enum": ["", "1", "true", "0", "false"]},
     ),
     "prefix": _query("prefix", "Only keys that begin with this text."),
-    "details": _query("details", "1: tell what each key holds.", {"enum": [0, 1]}),
-    "cursor": _query("cursor", "The cursor of the page before; left out to start."),
+    "details": _query("details", "1 adds the type, size and expiry of each key.", {"enum": [0, 1]}),
+    "cursor": _query("cursor", "The cursor from the previous page. Omit it for the first page."),
     "count": _query(
-        "count", "Keys in the page.", {"type": "integer", "minimum": 1, "maximum": 1000, "default": 100}
+        "count",
+        "The maximum number of keys in the page.",
+        {"type": "integer", "minimum": 1, "maximum": 1000, "default": 100},
     ),
-    "context": _header(bodies.CONTEXT_HEADER, "The context of the read this write follows."),
+    "context": _header(bodies.CONTEXT_HEADER, "The context from the preceding read."),
     "if_match": _header(
         "If-Match",
-        "Entity tags without which the answer is 412. Only an exact bucket takes it with a write.",
+        "The request fails with 412 unless one of these entity tags matches. Writes accept it only in a "
+        "strongly consistent bucket.",
     ),
     "if_none_match": _header(
-        "If-None-Match", "Entity tags for which a read gets 304, and a write in an exact bucket 412."
+        "If-None-Match",
+        "Entity tags for which a read gets 304, and a write in a strongly consistent bucket 412.",
     ),
 }
 """The parameters that the document lists once, as components."""
@@ -89,36 +97,42 @@ CHANGE_PROPERTIES: Final = _shared("only_unset")
 
 # Counters and collections.
 
-_CURSOR: Final = _query("cursor", "The cursor of the page before; left out to start.")
-_COUNT: Final = _query("count", "Elements in the page.", _POSITIVE | {"maximum": PAGE_MAX})
-_TTL: Final = _query("ttl_ms", "Time to live of the key from now on.", _POSITIVE)
+_CURSOR: Final = _query("cursor", "The cursor from the previous page. Omit it for the first page.")
+_COUNT: Final = _query(
+    "count", "The maximum number of elements in the page.", _POSITIVE | {"maximum": PAGE_MAX}
+)
+_TTL: Final = _query("ttl_ms", "The key's new TTL.", _POSITIVE)
 _WAIT: Final = _query(
-    "wait_ms", "How long a document that only pops waits for an element.", _OFFSET | {"maximum": WAIT_MS_MAX}
+    "wait_ms",
+    "How long a request that only pops blocks on an empty list.",
+    _OFFSET | {"maximum": WAIT_MS_MAX},
 )
 _ENCODING: Final = _query(
     "encoding",
-    "What names and values are in the query, the body and the answer: UTF-8 text, or base64 of any bytes.",
+    "The encoding of names and values in the query, body and response: UTF-8 text or base64.",
     {"enum": ["text", "base64"], "default": "text"},
 )
-_MEMBER: Final = _query("member", "Only those of these members that are in the set. May be repeated.", _TEXTS)
-_FIELD: Final = _query("field", "Only those of these fields that exist. May be repeated.", _TEXTS)
+_MEMBER: Final = _query(
+    "member", "Returns only these members, if they are in the set. May be repeated.", _TEXTS
+)
+_FIELD: Final = _query("field", "Returns only these fields, if they exist. May be repeated.", _TEXTS)
 READ_SET: Final = (_MEMBER, _CURSOR, _COUNT, _ENCODING)
 READ_HASH: Final = (_FIELD, _CURSOR, _COUNT, _ENCODING)
 READ_SORTED_SET: Final = (
     _query(
         "member",
-        "Only those of these members that are in the set, with their ranks. May be repeated.",
+        "Returns only these members, if they are in the set, with their ranks. May be repeated.",
         _TEXTS,
     ),
-    _query("min", "The lowest score; a bracket, `(1.5`, excludes it."),
-    _query("max", "The highest score, likewise."),
+    _query("min", "The minimum score. A leading parenthesis, as in `(1.5`, makes it exclusive."),
+    _query("max", "The maximum score, in the same format."),
     _query("reverse", "Highest scores first.", {"enum": ["0", "1"]}),
-    _query("cursor", "How many members to leave out; the cursor of the page before."),
+    _query("cursor", "The number of members to skip, or the cursor from the previous page."),
     _COUNT,
     _ENCODING,
 )
 READ_LIST: Final = (
-    _query("cursor", "The index of the first element; the cursor of the page before."),
+    _query("cursor", "The index of the first element, or the cursor from the previous page."),
     _COUNT,
     _ENCODING,
 )
@@ -129,10 +143,10 @@ CHANGE_LIST: Final = (_TTL, _WAIT, _ENCODING)
 # Operator commands.
 
 CAN_STOP: Final = (
-    _query("node", "Which one; without it the node that answers."),
+    _query("node", "The node to check. Defaults to the contacted node."),
     _query(
         "terminating",
-        "Announces for 15 seconds that the node that answers will be stopped anyway. Once all running nodes "
+        "Announces for 15 seconds that the contacted node will be stopped anyway. Once all running nodes "
         "have announced that, a refusal is permanent. After a 200 or a permanent refusal, all checks count "
         "the node as stopping for 60 seconds. Needs the permission to administer the cluster.",
         _SWITCH,
@@ -146,39 +160,41 @@ REVERT: Final = (
         _SWITCH,
     ),
 )
-DROP_TRACE: Final = (_query("trace", "From the POST.", required=True),)
+DROP_TRACE: Final = (_query("trace", "The name that the POST returned.", required=True),)
 READ_TRACE: Final = (
     *DROP_TRACE,
-    _query(
-        "offset", "The bytes of lines that were read before. The node drops them.", _OFFSET, required=True
-    ),
+    _query("offset", "The number of bytes already read. The node discards them.", _OFFSET, required=True),
 )
 
 # Backups, exports and imports.
 
-_CHECKPOINT: Final = _query("checkpoint", "As the POST has named it.", required=True)
+_CHECKPOINT: Final = _query("checkpoint", "The name that the POST returned.", required=True)
 _PROCESS: Final = _query(
     "process", "The member to which the request is relayed; by default none.", required=False
 )
 _UPLOAD: Final = _query("upload", "A random id that all parts of one body share.", required=True)
 READ_CHECKPOINT: Final = (
     _CHECKPOINT,
-    _query("file", "Its name in the data directory.", required=True),
-    _query("offset", "Where the piece begins.", _OFFSET, required=True),
+    _query("file", "The file's name in the data directory.", required=True),
+    _query("offset", "The offset of the first byte to read.", _OFFSET, required=True),
     _PROCESS,
 )
 RELEASE_CHECKPOINT: Final = (_CHECKPOINT, _PROCESS)
 RESTORE: Final = (
-    _query("exact", "The sets are of exact buckets.", _SWITCH, required=False),
+    _query("exact", "The version sets belong to strongly consistent buckets.", _SWITCH, required=False),
     _query(
         "cluster_id",
-        "The cluster of the backup. It leaves out sets that it may have deleted.",
+        "The backup's cluster id. That same cluster skips version sets that it may have deleted.",
         required=False,
     ),
     _query("made_ms", "The Unix time of the backup.", _INTEGER, required=False),
     _query("process", "Without a body, the member that is asked.", required=False),
 )
-EXPORT: Final = (_query("cursor", "Left out to start. With 0: a page may end in a key.", required=False),)
+EXPORT: Final = (
+    _query(
+        "cursor", "Omit it for the first page, or pass `0:` to let a key span several pages.", required=False
+    ),
+)
 IMPORT: Final = (
     _UPLOAD | {"required": False},
     _query("offset", "The number of bytes in the earlier parts.", _INTEGER, required=False),

@@ -12,7 +12,7 @@ from sadik.api.http.routes.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.api.http.routes.endpoint import Raw
 
 _TEXT: Final = {"schema": {"type": "string"}}
-_UNCHANGED: Final = {"description": "Unchanged since the entity tag."}
+_UNCHANGED: Final = {"description": "The entity tag still matches."}
 _HEADER_NAMES: Final = {
     "context": bodies.CONTEXT_HEADER,
     "stamp": bodies.TIMESTAMP_HEADER,
@@ -22,7 +22,7 @@ _HEADER_NAMES: Final = {
 }
 HEADERS: Final = {
     "context": {
-        "description": "Opaque; hand it back with the write that follows.",
+        "description": "An opaque causal context. Send it with the next write of the key.",
         "schema": {"type": "string"},
     },
     "stamp": {
@@ -30,15 +30,15 @@ HEADERS: Final = {
         "schema": {"type": "integer"},
     },
     "expires": {
-        "description": "When it ends, Unix milliseconds; absent: never.",
+        "description": "When the value expires, in Unix milliseconds. Absent if it has no TTL.",
         "schema": {"type": "integer"},
     },
     "etag": {
-        "description": "Names these values in this form. A PUT has it only in an exact bucket.",
+        "description": "Identifies this representation. A PUT has it only in a strongly consistent bucket.",
         "schema": {"type": "string"},
     },
     "read": {
-        "description": "Only in an exact bucket. A read with `r=1` may be old.",
+        "description": "Only in a strongly consistent bucket. A read with `r=1` may be stale.",
         "schema": {"enum": ["exact", "may-be-old"]},
     },
 }
@@ -50,7 +50,7 @@ def _headers(*names: str) -> JsonObject:
 
 
 _ONE_VALUE: Final = {
-    "description": "The one value, or with `explain` where it lives.",
+    "description": "The value, or with `explain` its replicas.",
     "headers": _headers("context", "stamp", "expires", "etag", "read"),
     "content": {
         "*/*": {"schema": {"description": "The value's bytes, with its own content type."}},
@@ -68,10 +68,10 @@ _SIBLINGS: Final = {
     },
 }
 _EXPORT_PAGE: Final = {
-    "description": "Some keys. There are more where the answer has a cursor.",
+    "description": "A page of keys. If the response has a cursor, more pages follow.",
     "headers": {
-        CURSOR_HEADER: {"description": "For the next page.", **_TEXT},
-        ORDER_HEADER: {"description": "If it changes, a conversion has made the cursor void.", **_TEXT},
+        CURSOR_HEADER: {"description": "The cursor of the next page.", **_TEXT},
+        ORDER_HEADER: {"description": "Changes if a conversion has invalidated the cursor.", **_TEXT},
     },
     "content": {LINES: {"schema": {}}},
 }
@@ -83,7 +83,12 @@ VALUE: Final = Raw(
 WRITTEN: Final = Raw({204: {"description": "Done.", "headers": _headers("context", "etag")}})
 EXPORT_PAGE: Final = Raw({200: _EXPORT_PAGE})
 FILE_PIECE: Final = Raw(
-    {200: {"description": "A piece; empty at the end of the file.", "content": {BYTES: {"schema": {}}}}}
+    {
+        200: {
+            "description": "The next chunk, which is empty at the end of the file.",
+            "content": {BYTES: {"schema": {}}},
+        }
+    }
 )
 METRICS: Final = Raw({200: {"content": {"text/plain": _TEXT, "application/openmetrics-text": _TEXT}}})
 START_PAGE: Final = Raw({200: {"content": {"text/html": _TEXT, "text/plain": _TEXT}}})

@@ -47,7 +47,7 @@ class ConfigOrder(RequestBody, frozen=True):
     """A request to add the users and cluster settings of a backup that the cluster has never had.
 
     Attributes:
-        users, settings: The backup's table, as nodes send it to each other.
+        users, settings: The backup's user table, in the internode format.
         adds_users: By default, only a cluster without users of its own gets users.
     """
 
@@ -77,9 +77,9 @@ JSON_LINES: Final[Body[None]] = Body(
 
 
 async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
-    """Hold the files that have all that this node has now.
+    """Create a checkpoint of this node's data files.
 
-    They stay as they are until the DELETE, or until nobody reads them for ten minutes.
+    The files are pinned until the DELETE, or until ten minutes pass without a read.
     """
     backups = _backups(request)
     request.parameters()
@@ -101,7 +101,7 @@ async def read_checkpoint(request: Request[None]) -> web.Response:
 
 
 async def release_checkpoint(request: Request[None]) -> None:
-    """Let go of the files."""
+    """Release a checkpoint."""
     backups, given = _backups(request), request.parameters("checkpoint", optional="process")
     await backups.relay.run(given["process"], relay.ReleaseCheckpoint(given["checkpoint"]))
 
@@ -112,7 +112,7 @@ async def release_checkpoint(request: Request[None]) -> None:
 async def restore(request: Request[None]) -> web.Response:
     """Merge version sets of a backup on all replicas of their keys.
 
-    The body is a packet as nodes send them to each other. It may be repeated. A request with cluster_id and
+    The body is a packet in the internode format. The request is idempotent. A request with cluster_id and
     no body begins a restore, and gets its warnings.
     """
     return json_response(await _restore(_backups(request), request), no_cache=False)
@@ -137,7 +137,7 @@ async def _restore(backups: Backups, request: Request[None]) -> bytes:
 async def restore_config(request: Request[ConfigOrder]) -> RestoredConfig:
     """Add the users and cluster settings of a backup.
 
-    Existing and removed users stay as they are, and so do existing settings.
+    Existing users, removed users and existing settings are unchanged.
     """
     backups = _backups(request)
     request.parameters()
@@ -152,7 +152,7 @@ async def restore_config(request: Request[ConfigOrder]) -> RestoredConfig:
 
 
 async def export_keys(request: Request[None]) -> web.Response:
-    """Keys with all that they hold, as lines of JSON."""
+    """Export keys and their values as JSON Lines."""
     lines, bucket = _backups(request).lines, request.bucket
     cursor = request.parameters("cursor")["cursor"] if request.query else "0"
     # A cursor with a colon comes from a client that accepts pages which end inside a collection.
@@ -173,7 +173,7 @@ async def export_keys(request: Request[None]) -> web.Response:
 
 
 async def import_keys(request: Request[None]) -> Imported:
-    """Write such lines.
+    """Import keys from JSON Lines.
 
     A line replaces the values of its key, or adds elements to a collection. A problem names its ``line``,
     from 1: earlier keys are written, and later keys may be. Consecutive lines of a collection are written

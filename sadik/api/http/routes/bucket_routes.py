@@ -32,7 +32,7 @@ async def properties(request: Request[None]) -> web.Response:
 async def replace(request: Request[BucketProperties]) -> web.Response:
     """Replace the properties of a bucket.
 
-    The whole document: what is left out takes its default. Unknown members are refused.
+    Omitted properties are reset to their defaults. Unknown properties are rejected.
     """
     request.audited = body = await request.read_body(request.services.limits.document_bytes_max)
     await request.services.node.bucket_changes.set_properties(request.bucket, bodies.decode_properties(body))
@@ -42,7 +42,7 @@ async def replace(request: Request[BucketProperties]) -> web.Response:
 async def change(request: Request[BucketProperties]) -> web.Response:
     """Change some properties of a bucket.
 
-    What is left out stays as it is. Unknown members are refused.
+    Omitted properties are unchanged. Unknown properties are rejected.
     """
     request.audited = body = await request.read_body(request.services.limits.document_bytes_max)
     only_unset, changes = bodies.is_only_unset(request.http.headers), bodies.decode_changes(body)
@@ -53,16 +53,16 @@ async def change(request: Request[BucketProperties]) -> web.Response:
 async def remove(request: Request[None]) -> None:
     """Remove a bucket with its keys and properties.
 
-    Most nodes must be up. A later write makes the bucket anew.
+    A majority of the nodes must be up. A later write recreates the bucket.
     """
     if not await request.services.node.bucket_changes.remove(request.bucket):
         raise ProblemError(404, "NOTFOUND", "no such bucket")
 
 
 async def cancel_conversion(request: Request[None]) -> None:
-    """Call off the conversion of a bucket.
+    """Cancel the conversion of a bucket.
 
-    This works until the keys are copied. The request that began it gets an error.
+    This is possible until the keys are copied. The request that started the conversion fails.
     """
     if not await request.services.node.conversions.cancel(request.bucket):
         raise ProblemError(404, "NOTFOUND", "the bucket is not being converted")

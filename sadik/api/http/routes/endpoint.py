@@ -25,7 +25,7 @@ _ResultT = TypeVar("_ResultT")
 
 
 class Policy(NamedTuple):
-    """What ``Application`` does with all requests for a path, before and after their handler.
+    """The steps that ``Application`` applies to all requests for a path, before and after their handler.
 
     Attributes:
         query: A query string is refused with 400, is ignored, or is parsed by the handler.
@@ -114,7 +114,7 @@ class Request(Generic[_BodyT]):
 
 
 class Reply(Generic[_ResultT]):
-    """What a handler returns, and how that becomes the response.
+    """The result type of a handler, and its conversion to a response.
 
     Attributes:
         responses: The OpenAPI response for each status of success. Its description defaults to the summary.

@@ -28,8 +28,8 @@ _SIZE_COMMANDS: Final = {
 async def list_keys(request: Request[None]) -> KeyPage:
     """List keys of a bucket.
 
-    Keys in digest order. A page may have fewer than ``count``, with a rare prefix none, and is the last only
-    when its cursor is null. Keys that are there all the time are listed exactly once.
+    Keys are listed in digest order. A page may have fewer than ``count`` keys, or none. Only a null cursor
+    marks the last page. Keys that exist throughout the scan are listed exactly once.
     """
     cursor, count, prefix, has_details = _query(request.query)
     keys: list[bytes] = []

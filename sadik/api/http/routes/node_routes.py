@@ -16,17 +16,17 @@ from sadik.api.http.routes.endpoint import Request, json_response
 
 
 async def status(request: Request[None]) -> Facts:
-    """Facts of this node."""
+    """The status of this node."""
     return cast(Facts, await whole_node.status(request.services.administration, request.services.node.about))
 
 
 async def health(request: Request[None]) -> State:
-    """Whether the process lives; always open."""
+    """Liveness check, without authentication."""
     return {"status": "ok"}
 
 
 async def ready(request: Request[None]) -> State:
-    """Whether requests can be served; always open."""
+    """Readiness check, without authentication."""
     readiness = request.services.node.readiness
     if not readiness.ready():
         raise problems.loading(readiness.write_error)
@@ -56,7 +56,7 @@ async def start_page(request: Request[None]) -> web.Response:
 
 
 async def dashboard_file(request: Request[None]) -> web.Response:
-    """Scripts and styles of the dashboard; always open."""
+    """Scripts and styles of the dashboard, without authentication."""
     return _file(request.http, request.key.decode(errors="replace"))
 
 

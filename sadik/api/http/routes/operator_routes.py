@@ -39,7 +39,7 @@ class Change(RequestBody, frozen=True):
 
     Attributes:
         node: Every action but ``placement`` needs it.
-        with: The node that takes the place of ``node``.
+        with: The node that replaces ``node``.
         placement: For the action ``placement``: its name. Without it, only the vnodes change.
     """
 
@@ -59,7 +59,7 @@ class CommitOrder(RequestBody, frozen=True):
     """A request to commit the planned layout.
 
     Attributes:
-        plan: Name of the plan that the operator has seen. The order is refused if the plan has changed.
+        plan: Name of the plan that the operator has seen. The request is rejected if the plan has changed.
     """
 
     version: Annotated[int, msgspec.Meta(ge=1)]
@@ -105,18 +105,19 @@ class Nothing(RequestBody, frozen=True):
 
 
 async def overview(request: Request[None]) -> Overview:
-    """The whole cluster: a report of every node.
+    """A cluster overview with each node's report.
 
-    The node asks all others, and answers within about a second. A node that takes longer counts as one that
-    does not answer. Requests within a second of each other get the same answer.
+    The node queries all others, and responds within about a second. Slower nodes are reported as
+    unresponsive. The response is cached for a second.
     """
     return cast(Overview, await _overview(request).shared())
 
 
 async def history(request: Request[None]) -> History:
-    """The last hour of the whole cluster, in steps of ten seconds.
+    """Cluster statistics for the last hour, in ten-second steps.
 
-    Every node keeps it. Lists have a value for each step, the oldest first, and null for an unknown value.
+    Every node stores this history. Lists have a value for each step, the oldest first, and null for an
+    unknown value.
     """
     return cast(History, _overview(request).history.document())
 
@@ -124,8 +125,8 @@ async def history(request: Request[None]) -> History:
 async def can_stop(request: Request[None]) -> CanStop:
     """Whether a node may be stopped now.
 
-    200: no bucket loses a quorum of any partition. 503: one would, and ``detail`` says which, and why; try
-    again later, unless ``permanent`` is true.
+    Returns 200 if every partition of every bucket would keep its quorum. Otherwise returns 503 with the
+    bucket and the reason in ``detail``. Try again later, unless ``permanent`` is true.
     """
     query, user = parse_query(request.query), request.user
     administration, overview = _administration(request), _overview(request)
@@ -156,14 +157,14 @@ async def can_stop(request: Request[None]) -> CanStop:
 
 
 async def members(request: Request[None]) -> Members:
-    """Everybody the cluster knows of."""
+    """List the cluster's members."""
     return cast(Members, await run_at_first_process(_administration(request), "members"))
 
 
 async def remove_member(request: Request[Removal]) -> Members:
-    """End the membership of a node that will not come back.
+    """Remove a node that is permanently down.
 
-    Neither may the layout have it, nor may it be up.
+    The node must be down, and no longer in the layout.
     """
     administration, removal = _administration(request), request.document()
     with conflicts():
@@ -171,9 +172,9 @@ async def remove_member(request: Request[Removal]) -> Members:
 
 
 async def leave(request: Request[Nothing]) -> Members:
-    """Leave the cluster for good.
+    """Leave the cluster permanently.
 
-    The layout must not have this node any more.
+    This node must no longer be in the layout.
     """
     administration = _administration(request)
     request.document()
@@ -182,7 +183,7 @@ async def leave(request: Request[Nothing]) -> Members:
 
 
 async def cut_sites(request: Request[LinksOrder]) -> Links:
-    """Split or heal a demo."""
+    """Create or heal a network partition in a demo."""
     administration, order = _administration(request), request.document()
     with conflicts():
         return cast(Links, administration.cut_sites(order.cut))
@@ -192,7 +193,7 @@ async def cut_sites(request: Request[LinksOrder]) -> Links:
 
 
 async def layout(request: Request[None]) -> Layout:
-    """Which node holds what, and the planned changes."""
+    """The assignment of partitions to nodes, and the planned changes."""
     return cast(Layout, await run_at_first_process(_administration(request), "layout"))
 
 
@@ -202,7 +203,7 @@ async def tokens(request: Request[None]) -> Tokens:
 
 
 async def plan(request: Request[None]) -> Plan:
-    """What a commit would do now."""
+    """Preview the effects of a commit."""
     may_see_buckets = request.user.may(Permission.READ_ALL)
     return cast(Plan, await run_at_first_process(_administration(request), "plan", may_see_buckets))
 
@@ -217,10 +218,10 @@ async def stage(request: Request[Change]) -> Plan:
 
 
 async def revert(request: Request[None]) -> Plan:
-    """Drop the planned changes, or take back the last commit.
+    """Discard the planned changes, or revert the last commit.
 
-    If no change is planned, and the data of the last commit is still being copied, the layout before it
-    counts again. Nothing is lost.
+    If no change is planned, and the data of the last commit is still being copied, the previous layout is
+    restored without data loss.
     """
     administration = _administration(request)
     if request.query not in (b"", b"force=1"):
@@ -230,10 +231,10 @@ async def revert(request: Request[None]) -> Plan:
 
 
 async def commit(request: Request[CommitOrder]) -> Layout:
-    """Make the plan the layout.
+    """Commit the planned layout.
 
     ``version`` names the plan that the operator has seen. A commit needs a majority of the current layout's
-    nodes, or ``force``. It answers before the data has moved. ``/v1/moves`` shows the progress.
+    nodes, or ``force``. The response does not wait for rebalancing. ``/v1/moves`` shows the progress.
     """
     administration, order = _administration(request), request.document()
     with conflicts():
@@ -242,14 +243,14 @@ async def commit(request: Request[CommitOrder]) -> Layout:
 
 
 async def moves(request: Request[None]) -> Moves:
-    """How far the data has moved to where the layout wants it."""
+    """The progress of rebalancing."""
     return cast(Moves, await run_at_first_process(_administration(request), "moves"))
 
 
 async def limit_moves(request: Request[MovesOrder]) -> Moves:
-    """Limit what each node copies in a second, from now on.
+    """Set each node's rate limit for rebalancing.
 
-    Holds on every node that is up, until its process ends. 0: no limit.
+    The limit applies to all live nodes until they restart. 0 means no limit.
     """
     administration, order = _administration(request), request.document()
     return cast(Moves, await run_at_first_process(administration, "limit_moves", order.bytes_per_second_max))
@@ -259,25 +260,25 @@ async def limit_moves(request: Request[MovesOrder]) -> Moves:
 
 
 async def hints(request: Request[None]) -> Hints:
-    """Hints that this node keeps for others."""
+    """The hints that this node stores for other nodes."""
     return cast(Hints, await whole_node.hints(_administration(request)))
 
 
 async def wait_for_hints(request: Request[WaitOrder]) -> Hints:
-    """Wait until the hints of now are delivered.
+    """Wait until the current hints are delivered.
 
-    503 when the time is over and some are not.
+    Returns 503 if some are undelivered at the timeout.
     """
     return cast(Hints, await whole_node.wait_hints(_administration(request), request.document().timeout_ms))
 
 
 async def repair_status(request: Request[None]) -> RepairStatus:
-    """How far the comparison with other replicas is."""
+    """The progress of anti-entropy."""
     return cast(RepairStatus, await whole_node.repair_status(_administration(request)))
 
 
 async def repair(request: Request[RepairOrder]) -> RepairStatus:
-    """Compare with the other replicas now, and repair."""
+    """Start a round of anti-entropy."""
     return cast(RepairStatus, await whole_node.repair(_administration(request), request.document().partition))
 
 

@@ -18,7 +18,7 @@ from sadik.api.traces import TracedRequest, TraceOrder, TracePiece, Tracer
 async def begin(request: Request[TraceOrder]) -> TracePiece:
     """Record the requests that this process gets, with hashed keys.
 
-    A process has one trace at a time. It drops a trace that nobody reads for 30 s.
+    A process has one trace at a time. A trace is discarded after 30 s without a read.
     """
     tracer = _tracer(request)
     request.parameters()

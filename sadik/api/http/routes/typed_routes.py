@@ -55,8 +55,8 @@ class SortedSetChange(Change, frozen=True):
     """Scores to set, numbers to add to scores, then members to remove.
 
     Attributes:
-        only: Condition for ``add``: only members that are new, or known, or only a higher or a lower score
-            than a member has.
+        only: Restricts ``add`` to new members, existing members, or scores that are higher or lower than the
+            current one.
     """
 
     add: dict[str, Score] = {}
@@ -69,7 +69,7 @@ class ListChange(Change, frozen=True):
     """Elements to push at each end, values to remove once each, then elements to pop.
 
     Attributes:
-        pop: The most elements to take from the end ``pop_from``.
+        pop: The maximum number of elements to pop from the end ``pop_from``.
     """
 
     push_left: list[str] = []
@@ -117,15 +117,15 @@ async def read_counter(request: Request[None]) -> typed.Counter:
 
 
 async def delete_counter(request: Request[None]) -> None:
-    """Delete a counter with all that is in it."""
+    """Delete a counter."""
     await RequestedKey(request).delete(b"string")
 
 
 async def change_counter(request: Request[CounterChange]) -> typed.CounterChanged:
-    """Change a counter, which need not exist before.
+    """Change a counter, creating it if necessary.
 
-    Adds to the number: whatever others add at the same time, nothing is lost. Each part is a change of its
-    own: where one fails after another was done, the outcome is ``unknown``.
+    Increments the counter. Concurrent increments all count. The parts are not atomic: if one fails after
+    another has succeeded, the outcome is ``unknown``.
     """
     key = RequestedKey(request, "ttl_ms")
     change = request.document(_NO_CHANGE)
@@ -150,15 +150,15 @@ async def read_set(request: Request[None]) -> typed.Set:
 
 
 async def delete_set(request: Request[None]) -> None:
-    """Delete a set with all that is in it."""
+    """Delete a set."""
     await RequestedKey(request).delete(b"set")
 
 
 async def change_set(request: Request[SetChange]) -> typed.SetChanged:
-    """Change a set, which need not exist before.
+    """Change a set, creating it if necessary.
 
-    Adds members, then removes some. An add wins over a remove that has not seen it. Each part is a change of
-    its own: where one fails after another was done, the outcome is ``unknown``.
+    Adds members, then removes some. An add wins over a remove that has not seen it. The parts are not atomic:
+    if one fails after another has succeeded, the outcome is ``unknown``.
     """
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
@@ -186,15 +186,15 @@ async def read_hash(request: Request[None]) -> typed.Hash:
 
 
 async def delete_hash(request: Request[None]) -> None:
-    """Delete a hash with all that is in it."""
+    """Delete a hash."""
     await RequestedKey(request).delete(b"hash")
 
 
 async def change_hash(request: Request[HashChange]) -> typed.HashChanged:
-    """Change a hash, which need not exist before.
+    """Change a hash, creating it if necessary.
 
-    Sets fields, then adds to the numbers in some, then removes some. Other fields stay. Each part is a change
-    of its own: where one fails after another was done, the outcome is ``unknown``.
+    Sets, increments and removes fields, in this order. Other fields are unchanged. The parts are not atomic:
+    if one fails after another has succeeded, the outcome is ``unknown``.
     """
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
@@ -235,15 +235,15 @@ async def read_sorted_set(request: Request[None]) -> typed.SortedSet:
 
 
 async def delete_sorted_set(request: Request[None]) -> None:
-    """Delete a sorted set with all that is in it."""
+    """Delete a sorted set."""
     await RequestedKey(request).delete(b"zset")
 
 
 async def change_sorted_set(request: Request[SortedSetChange]) -> typed.SortedSetChanged:
-    """Change a sorted set, which need not exist before.
+    """Change a sorted set, creating it if necessary.
 
-    Sets scores, then adds to some, then removes members. Each part is a change of its own: where one fails
-    after another was done, the outcome is ``unknown``.
+    Sets scores, increments scores and removes members, in this order. The parts are not atomic: if one fails
+    after another has succeeded, the outcome is ``unknown``.
     """
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
@@ -273,15 +273,15 @@ async def read_list(request: Request[None]) -> typed.List:
 
 
 async def delete_list(request: Request[None]) -> None:
-    """Delete a list with all that is in it."""
+    """Delete a list."""
     await RequestedKey(request).delete(b"list")
 
 
 async def change_list(request: Request[ListChange]) -> typed.ListChanged:
-    """Change a list, which need not exist before.
+    """Change a list, creating it if necessary.
 
-    Pushes elements, then removes some by their values, then pops some. Each part is a change of its own:
-    where one fails after another was done, the outcome is ``unknown``.
+    Pushes elements, removes elements by value and pops elements, in this order. The parts are not atomic: if
+    one fails after another has succeeded, the outcome is ``unknown``.
     """
     key = RequestedKey(request, "ttl_ms", "wait_ms", "encoding")
     change, wait_ms = request.document(_NO_CHANGE), key.number("wait_ms", 0, 0, WAIT_MS_MAX)

@@ -27,13 +27,13 @@ _Limit = Annotated[int, msgspec.Meta(extra_json_schema={"minimum": 1})]
 
 
 class UserOrder(RequestBody, frozen=True):
-    """A request to add, change or remove a user. ``set`` keeps the fields that the request leaves out.
+    """A request to add, change or remove a user. ``set`` changes only the given fields.
 
     Attributes:
-        new_password: Draw a password. ``add`` draws one if the order has none.
-        new_token: Draw a token, in place of an earlier one.
-        read, write, admin: Names of buckets, percent-encoded, or beginnings of names with a ``*`` behind.
-        requests_per_second, bytes_max: Limit of the whole cluster; null takes the limit away.
+        new_password: Generate a password. ``add`` generates one if the request has none.
+        new_token: Generate a token, which replaces any earlier one.
+        read, write, admin: Names of buckets, percent-encoded, or prefixes followed by ``*``.
+        requests_per_second, bytes_max: Limit of the whole cluster; null removes the limit.
     """
 
     action: Literal["add", "set", "remove"]
@@ -53,7 +53,7 @@ _FIELDS: Final = ("read", "write", "admin")
 
 
 async def list_users(request: Request[None]) -> Users:
-    """Users and what they may do."""
+    """List the users and their permissions."""
     services = request.services
     return {
         "users": [_user_document(account, services.quotas) for account in services.logins.users.accounts()]
@@ -63,8 +63,7 @@ async def list_users(request: Request[None]) -> Users:
 async def change_user(request: Request[UserOrder]) -> User:
     """Add, change or remove a user.
 
-    What ``set`` leaves out stays as it is. A password or token that the node has drawn is in this answer
-    only.
+    ``set`` changes only the given fields. A generated password or token is returned only once.
     """
     return await apply_order(request.services.logins, request.document())
 

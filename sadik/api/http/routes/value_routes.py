@@ -36,9 +36,10 @@ _TRUE: Final = ("", "1", "true")
 async def read(request: Request[None]) -> web.Response:
     """Read a key.
 
-    One value: 200 with the value as it was written. Siblings: 300 ``multipart/mixed``, newest first. With
-    ``Accept: application/json`` always the JSON shape. Nothing: 404 with the context of a delete, if there
-    was one. With ``explain=1``: where the key lives and which node has which version.
+    Returns 200 with a single value as it was written, or 300 with the siblings as ``multipart/mixed``, newest
+    first. With ``Accept: application/json``, the response is always JSON. A missing key returns 404, with the
+    context of its tombstone if it has one. With ``explain=1``, the response lists the key's replicas and
+    their versions.
     """
     return await _serve(request, _read)
 
@@ -46,11 +47,11 @@ async def read(request: Request[None]) -> web.Response:
 async def write(request: Request[None]) -> web.Response:
     """Write a key.
 
-    Replaces what the context in ``X-Sadik-Context`` saw; without one the value becomes a sibling of what is
-    there. The answer has the new context, but not where siblings remain that the context did not cover.
-    Headers ``X-Sadik-Meta-*`` are kept with the value. A body that is not the one of its ``Content-Digest``,
-    ``Repr-Digest``, ``Digest`` or ``Content-MD5`` is refused. An exact bucket has no siblings, and takes
-    ``If-Match`` and ``If-None-Match``.
+    Replaces the values that the context in ``X-Sadik-Context`` covers. Without a context, the value becomes a
+    sibling of the existing ones. The response has the new context, unless other siblings remain.
+    ``X-Sadik-Meta-*`` headers are stored with the value. A body that does not match its ``Content-Digest``,
+    ``Repr-Digest``, ``Digest`` or ``Content-MD5`` is refused. A strongly consistent bucket has no siblings,
+    and takes ``If-Match`` and ``If-None-Match``.
     """
     return await _serve(request, _change)
 
@@ -58,8 +59,8 @@ async def write(request: Request[None]) -> web.Response:
 async def delete(request: Request[None]) -> web.Response:
     """Delete a key.
 
-    Records a delete of what the context saw; without one, a delete beside what is there. In an exact bucket a
-    delete without a context deletes the value.
+    Deletes the values that the context covers. Without a context, the tombstone is concurrent with the
+    existing values, which remain. In a strongly consistent bucket, a delete needs no context.
     """
     return await _serve(request, _change)
 
