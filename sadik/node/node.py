@@ -337,7 +337,7 @@ class Node:
             load=self.load,
             is_complete=lambda: self.anti_entropy.has_caught_up,
             stored=self.cluster_state.stored,
-            store=self.cluster_state.store,
+            persist=self.cluster_state.store,
         )
         self.graceful_shutdown = GracefulShutdown(
             self.batches, self.takeover, self._features, members, peers, config

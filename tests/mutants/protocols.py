@@ -45,7 +45,7 @@ PROTOCOLS = {
     ),
     "stand-in": Protocol(
         "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes "
-        "node/takeover/service.py::needs_anti_entropy,note_anti_entropy,_routes_of "
+        "node/takeover/service.py::needs_anti_entropy,note_anti_entropy node/takeover/publishing.py "
         "node/quorums/site_quorums.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",
         "slow_links/test_failback*.py node/takeover/test_decisions.py",

@@ -85,7 +85,7 @@ def test_a_restarted_node_takes_a_list_back_after_loading_it(monkeypatch):
             await asyncio.sleep(1)
             async with asyncio.timeout(0.2):
                 assert await worker("BLPOP", "jobs", "1") == ["jobs", str(number)]
-        assert not node.node.takeover.is_demoted
+        assert not node.node.takeover.is_demoted_everywhere
 
     at_distance(2, scenario)
 

@@ -4,33 +4,38 @@
 is not *demoted*. Failover must be fast, so a false suspicion must not produce two orders. ``scopes.py``
 decides who is demoted, and ``service.py`` sends the messages. Decision 27 has the correctness argument.
 
-**Messages** (``messages.py``). Each node sends its peers its *view* (``ReportedView``) whenever that changes.
-The view contains the node's *routing state*, the inputs to routing that all nodes must share: an *epoch* per
-node (odd while that node is demoted), the layout, and the buckets' routing modes. The view also says whether
-the sender is *drained*, that is, has finished the updates that it began under an earlier routing state.
+**Messages** (``messages.py``). Each node sends its peers a *report* (``ReportedView``) whenever that changes.
+Other packages call it the node's takeover view; here ``view`` is always the layout with the live nodes. The
+report contains the node's *routing state*, the inputs to routing that all nodes must share: an *epoch* per
+node (odd while that node is demoted), the layout, and the buckets' routing modes. It also says whether the
+sender is *drained*, that is, has finished the updates that it began under an earlier routing state.
 
-**States.** A new routing state is unconfirmed at first (``Agreement.earlier`` is not empty). Meanwhile this
-node starts no updates of the keys that it has *gained*, that is, whose coordinator it has just become.
-``confirm`` releases them. A routing state that only demotes further nodes needs no confirmation.
+**States.** A new routing state is unconfirmed at first. Meanwhile this node starts no updates of the keys
+that it has *gained*, that is, whose coordinator it has just become. ``confirm`` releases them. A routing
+state that only demotes further nodes needs no confirmation.
 
-**Invariants.** The other modules cite these rules by number.
+**Invariants.** The other modules cite these rules by name.
 
-1. **A view precedes all later messages** on each link, and its epochs are stored before it is sent. So a
-   replica merges the view of a request's sender before it responds, and a coordinator learns that view before
-   the replica acknowledges its update.
-2. **A node that gains a key waits** until each undemoted node has reported the same routing state, and is
-   drained. The keys that a node keeps never wait. Neither do those that it takes from a demoted node.
-3. **A coordinator that learns of its demotion validates its updates in flight** (``conflicts.py``). It
-   acknowledges one only if no other primary has used the key meanwhile. An update that a demoted node has
-   begun is validated after any change of the routing state or of the broken links.
-4. **Fingerprints that are piggybacked on a forwarded command count only under the same routing state.** The
-   receiver compares the sender's ``Routes.tag`` with its own (``features/transactions/quorum.py``).
-5. **A fallback counts for an update only while no node reaches most of the key's primaries,** so that the
-   quorums of updates intersect. ``kernels/reference/quorum_rule.py`` applies this rule.
-6. **A demoted node begins no update while a linked node has another layout.** It coordinates a key only if
-   all primaries are demoted. Rule 2 waits for none of them, so each layout could have its own coordinator.
-7. **Nodes that return (end their demotion) concurrently treat all their keys as gained.** Each has taken the
-   other for demoted, so both may have begun updates of a key.
+1. **Report-first rule.** A report precedes all later messages on each link, and its epochs are stored before
+   it is sent. So a replica merges the report of a request's sender before it responds, and a coordinator
+   learns those epochs before the replica acknowledges its update.
+2. **Handover rule.** A node that gains a key waits until each undemoted node has reported the same routing
+   state, and is drained. The keys that a node keeps never wait. Neither do those that it takes from a demoted
+   node.
+3. **Validation rule.** A coordinator that learns of its demotion validates its updates in flight
+   (``conflicts.py``): it acknowledges one only if no other primary has read or updated the key meanwhile. An
+   update that a demoted node has begun is validated after any change of the routing state or of the broken
+   links.
+4. **Same-state rule.** Fingerprints that are piggybacked on a forwarded command count only under the same
+   routing state. The receiver compares the sender's ``Routes.tag`` with its own
+   (``features/transactions/quorum.py``).
+5. **Fallback rule.** A fallback counts for an update only while no node reaches a majority of the key's
+   primaries, so that the quorums of updates intersect. ``kernels/reference/quorum_rule.py`` applies this.
+6. **Same-layout rule.** A demoted node begins no update while a linked node has another layout. It
+   coordinates a key only if all primaries are demoted. The handover rule waits for none of them, so each
+   layout could have its own coordinator.
+7. **Concurrent-return rule.** Nodes that return (end their demotion) concurrently treat all their keys as
+   gained. Each has taken the other for demoted, so both may have begun updates of a key.
 
 A node without a majority waits only for the nodes that it reaches, so that each side of a network partition
 stays available.
@@ -54,13 +59,17 @@ class UpdateAction(Enum):
     NONE = 0
     """Nothing has changed, or only other nodes were demoted, so this node keeps its keys."""
     DRAIN = 1
-    """This node may lose keys. Their next coordinators wait until it has drained its updates (rule 2)."""
+    """This node may lose keys. Their next coordinators wait until it has drained its updates."""
     VALIDATE = 2
-    """This node is or was demoted, so no node waits for it. Its updates must be validated (rule 3)."""
+    """This node is or was demoted, so no node waits for it. Its updates must be validated."""
 
 
 def merged(epochs: dict[NodeId, int], others: Mapping[NodeId, int]) -> dict[NodeId, int]:
-    """Merge two epoch vectors by their maximum per node. The result is sorted by node id."""
+    """Merge two epoch vectors by their maximum per node.
+
+    The result is sorted by node id if ``epochs`` is. All vectors begin empty and grow only here, so equal
+    ones have the same encoding, which ``Agreement.tag`` relies on.
+    """
     if others.items() <= epochs.items():
         return epochs
     return {node: max(epochs.get(node, 0), others.get(node, 0)) for node in sorted({*epochs, *others})}
@@ -72,53 +81,55 @@ def demoting(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeI
 
 
 class Agreement:
-    """The takeover state of one scope: this node's routing state, its peers' views, and what is unconfirmed.
+    """The takeover state of one scope: this node's routing state, and its peers' reports.
 
     A scope is the whole cluster or one site (``scopes.py``). This class does no I/O.
 
     Attributes:
         state: This node's current routing state.
-        reported: The latest view that each linked node has reported.
+        reports: The latest report of each linked node. ``Scope.merge_report`` adds it, and ``service.py``
+            removes it when the link breaks.
         inputs: The current inputs from which each key's coordinator is computed.
-        earlier: The previous values of ``inputs`` since the last confirmed one; empty if the current one is
-            confirmed. Comparing them with ``inputs`` shows which keys this node has gained.
-        tag: A digest of ``state`` (rule 4).
+        earlier_inputs: The previous values of ``inputs``, from the last confirmed one on; empty if the
+            current one is confirmed. Comparing them with ``inputs`` shows which keys this node has gained.
+        tag: A digest of ``state``, for the same-state rule.
     """
 
     def __init__(self, me: NodeId, state: RoutingState, inputs: RoutingInputs) -> None:
         self.state = state
-        self.reported: dict[NodeId, ReportedView] = {}
+        self.reports: dict[NodeId, ReportedView] = {}
         self.inputs = inputs
-        self.earlier: tuple[RoutingInputs, ...] = ()
+        self.earlier_inputs: tuple[RoutingInputs, ...] = ()
         self.tag = _tag_of(state)
         self._me = me
         # The nodes that were demoted when this node returned, and may not know of that return.
         self._unaware: set[NodeId] = set()
-        # Another node has returned concurrently with this one (rule 7).
+        # Another node has returned concurrently with this one.
         self._has_rival = False
 
     def adopt(self, state: RoutingState, inputs: RoutingInputs) -> UpdateAction:
         """Adopt a routing state and its inputs, and return the effect on the updates in flight."""
-        before, only_demotes = self.state, _only_demotes(self.state, state)
-        # Further demotions alone need no confirmation (rule 2). But while a change is unconfirmed, a peer may
-        # still route by any of the inputs since then, so all of them are kept.
-        if (self.earlier or not only_demotes) and self.inputs not in self.earlier:
-            self.earlier += (self.inputs,)
-        has_other_links = inputs.topology != self.inputs.topology
+        before = self.state
+        only_demotes = _only_demotes(before, state)
+        # Further demotions alone need no confirmation. But while a change is unconfirmed, a peer may still
+        # route by any of the inputs since then, so all of them are kept.
+        if not (self.is_confirmed and only_demotes) and self.inputs not in self.earlier_inputs:
+            self.earlier_inputs += (self.inputs,)
+        have_links_changed = inputs.topology != self.inputs.topology
         self.state, self.inputs = state, inputs
         self._find_rivals(before)
         if state == before:
             # If all primaries are demoted, the links between them decide which one coordinates.
-            return (
-                UpdateAction.VALIDATE if has_other_links and state.is_demoted(self._me) else UpdateAction.NONE
-            )
+            if have_links_changed and state.is_demoted(self._me):
+                return UpdateAction.VALIDATE
+            return UpdateAction.NONE
         self.tag = _tag_of(state)
         if before.is_demoted(self._me) or state.is_demoted(self._me):
             return UpdateAction.VALIDATE
         return UpdateAction.NONE if only_demotes else UpdateAction.DRAIN
 
     def _find_rivals(self, before: RoutingState) -> None:
-        """Detect a node that has returned concurrently (rule 7). All keys then wait for ``confirm``."""
+        """Apply the concurrent-return rule: if another node has returned too, all keys wait."""
         state, me = self.state, self._me
         if before.is_demoted(me) and not state.is_demoted(me):
             self._unaware = {node for node in before.epochs if node != me and before.is_demoted(node)}
@@ -128,15 +139,19 @@ class Agreement:
             if state.epochs.get(node, 0) > before.epochs[node]:
                 self._has_rival = True
                 self._unaware.remove(node)
-            elif node in self.reported and self.reported[node].state.epochs.get(me) == state.epochs[me]:
+            elif node in self.reports and self.reports[node].state.epochs.get(me) == state.epochs[me]:
                 self._unaware.remove(node)
 
     @property
+    def is_confirmed(self) -> bool:
+        return not self.earlier_inputs
+
+    @property
     def awaits_layout(self) -> bool:
-        """True while this node is demoted and a linked node has another layout (rule 6)."""
+        """True while this node is demoted and a linked node has another layout (same-layout rule)."""
         state = self.state
         return state.is_demoted(self._me) and any(
-            view.state.layout != state.layout for view in self.reported.values()
+            report.state.layout != state.layout for report in self.reports.values()
         )
 
     @property
@@ -145,12 +160,12 @@ class Agreement:
         return self._has_rival or self.awaits_layout
 
     def agrees(self, node: NodeId) -> bool:
-        """Whether a node has reported the current routing state, and has drained its earlier updates."""
-        view = self.reported.get(node)
-        return view is not None and view.is_drained and view.state == self.state
+        """Return True if a node has reported the current routing state, and is drained."""
+        report = self.reports.get(node)
+        return report is not None and report.is_drained and report.state == self.state
 
-    def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
-        """Return the undemoted ``members`` that gained keys must still wait for (rule 2).
+    def awaited(self, members: Collection[NodeId]) -> list[NodeId]:
+        """Return the undemoted ``members`` that gained keys must still wait for (handover rule).
 
         A node that is down counts only while it is in ``inputs.missing``. The minority side of a network
         partition leaves that empty, because it cannot demote the others and would wait forever.
@@ -166,16 +181,17 @@ class Agreement:
     def disagreeing(self) -> frozenset[NodeId]:
         """The linked nodes that know another layout or other buckets."""
         return frozenset(
-            node for node, view in self.reported.items() if not view.state.has_same_metadata(self.state)
+            node for node, report in self.reports.items() if not report.state.has_same_metadata(self.state)
         )
 
     def confirm(self) -> None:
-        """Release the updates of gained keys. The caller must check that no node is ``lagging``."""
-        self.earlier, self._has_rival = (), False
+        """Release the updates of gained keys. The caller must check that no node is ``awaited``."""
+        self.earlier_inputs = ()
+        self._has_rival = False
 
 
 def _only_demotes(before: RoutingState, after: RoutingState) -> bool:
-    """Whether ``after`` differs from ``before`` at most by further demotions."""
+    """Return True if ``after`` differs from ``before`` at most by further demotions."""
     return after.has_same_metadata(before) and all(
         # `epoch | 1` is the epoch of a node's current or next demotion. A greater one means that it returned.
         epoch <= before.epochs.get(node, 0) | 1

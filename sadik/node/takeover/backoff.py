@@ -1,16 +1,16 @@
 """The backoff that decides how long a demoted node waits before it coordinates again.
 
 A node ends its own demotion (``scopes.py``) once it has caught up and has been healthy for the backoff
-period. The period doubles with each relapse, so a node that stalls repeatedly delays clients only once. The
-correctness of replies does not depend on this timing.
+period. The period doubles with each relapse, so a node that stalls repeatedly delays clients less and less
+often. The correctness of replies does not depend on this timing.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-# The reasons for a demotion. Views carry them as text, and operators see them. Peers compare SLOW literally.
-STARTS: Final = "it is catching up after startup"
+# The reasons for a demotion. Reports carry them as text for operators. Peers compare SLOW literally.
+STARTING: Final = "it is catching up after startup"
 SUSPECTED: Final = "it did not respond to another node"
 SLOW: Final = "it is much slower than its peers"
 OVERLOADED: Final = "too many of its requests are waiting for other nodes"
@@ -28,7 +28,7 @@ class DemotionBackoff:
     """
 
     def __init__(self, timeout_ns: int, now_ns: int) -> None:
-        self.reason = STARTS
+        self.reason = STARTING
         self._first_ns = _FIRST_BACKOFF_TIMEOUTS * timeout_ns
         self._backoff_ns = 0
         self._healthy_since_ns = self._returned_ns = now_ns
@@ -39,14 +39,15 @@ class DemotionBackoff:
         is_relapse = now_ns - self._returned_ns < longest_ns
         doubled_ns = 2 * self._backoff_ns if is_relapse else 0
         self._backoff_ns = min(max(doubled_ns, self._first_ns), longest_ns)
-        self.reason, self._healthy_since_ns = reason, now_ns
+        self.reason = reason
+        self._healthy_since_ns = now_ns
 
     def note_unhealthy(self, now_ns: int) -> None:
-        """Restart the current backoff period, because this node is unfit, paused or disconnected."""
+        """Restart the current backoff period, because this node is unhealthy, paused or disconnected."""
         self._healthy_since_ns = now_ns
 
     def is_over(self, now_ns: int, *, is_behind: bool) -> bool:
-        """Whether this node may return. ``is_behind`` means that it lacks data, or hints wait for it."""
+        """Return True if this node may return. ``is_behind``: it lacks data, or hints wait for it."""
         return not is_behind and now_ns - self._healthy_since_ns >= self._backoff_ns
 
     def end(self, now_ns: int) -> None:

@@ -1,17 +1,21 @@
 """Drains and validates the updates that are in flight when coordinators change.
 
-This implements rules 2 and 3 of ``agreement.py`` at the old coordinator, for ``service.py``. Normally the
-next coordinator waits until these updates have their quorum. It does not wait for a demoted node, so that
-node *validates* its updates:
+This is the old coordinator's part of two rules of ``agreement.py``, for ``service.py``. Normally the next
+coordinator of a key waits until these updates have their quorum (handover rule). It does not wait for a
+demoted node, so that node *validates* its updates (validation rule):
 
 1. It holds back their replies to clients.
-2. Once their quorums are decided, it sends CONFLICTS to the keys' other primaries. Each returns those of the
-   keys that it has used meanwhile.
-3. It acknowledges an update if no primary has used its key. That is safe, because an update with a quorum is
+2. Once their quorums are decided, it sends CONFLICTS to the keys' other primaries, its *rivals*. Each returns
+   the keys that it has *used*: those for which it has coordinated any read or write since it last had the
+   same routing state as the sender (``coordinator/touched.py``).
+3. It acknowledges an update if no rival has used its key. That is safe, because an update with a quorum is
    seen by all updates that begin later. After a conflict or a missing reply, the client gets an error that
    says that the outcome is unknown.
 
 A false suspicion thus mostly costs one round trip.
+
+Demotions happen in two *scopes*, each with its own epochs (``scopes.py``). With several sites, a bucket with
+``w=local`` belongs to the scope of this node's site. All other buckets belong to that of the cluster.
 """
 
 from __future__ import annotations
@@ -25,11 +29,13 @@ from sadik.comms.peers import Peers
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
+from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.touched import ConflictsRequest, keys_of
+from sadik.node.takeover.messages import is_demoted_epoch
 
 _UPDATING: Final = (columns.ADD, columns.DELETE, columns.MAKE, columns.CLAIM, columns.APPEND, columns.SCORE)
 """The operations of a batch that are read-modify-writes, such as INCR (ADD) or SETNX (CLAIM)."""
@@ -43,13 +49,14 @@ class EarlierUpdates:
     ``held_runs`` collect the replies that are held back, and are None unless it must be validated.
 
     Args:
-        on_checked: Called when a batch has been validated and its client replies are released.
+        on_validated: Called when a rival's reply completes a validation. It is not called for one that ends
+            within ``advance``, whose caller reads ``is_empty`` afterwards.
     """
 
-    def __init__(self, batches: BatchCoordinator, peers: Peers, on_checked: Callable[[], None]) -> None:
+    def __init__(self, batches: BatchCoordinator, peers: Peers, on_validated: Callable[[], None]) -> None:
         self._batches = batches
         self._peers = peers
-        self._on_checked = on_checked
+        self._on_validated = on_validated
         # The tracked batches that are not decided yet, as an ordered set.
         self._waiting: dict[PendingBatch, None] = {}
         # By batch under validation, the number of outstanding replies to CONFLICTS.
@@ -82,18 +89,18 @@ class EarlierUpdates:
             # replicas beyond its quorum.
             routes, pending.routes = pending.routes, None
             if pending.held_runs is not None and routes is not None:
-                self._check(pending, routes)
+                self._validate(pending, routes)
 
-    def _check(self, pending: PendingBatch, routes: Routes) -> None:
+    def _validate(self, pending: PendingBatch, routes: Routes) -> None:
         """Ask the other primaries whether they have used the keys of a batch's updates."""
         # The count starts at 1, so that it cannot reach 0 before all requests are sent.
         self._awaited_replies[pending] = 1
         keys = keys_of(pending.batch)
         timeout_ms = max((self._batches.deadline_ns() - self._batches.now_ns()) // 1_000_000, 1)
-        for node, index in self._rival_primaries(pending, routes).items():
-            request = ConflictsRequest(keys[index].tobytes(), routes.view.layout.mark)
+        for node, indices in self._rival_primaries(pending, routes).items():
+            request = ConflictsRequest(keys[indices].tobytes(), routes.view.layout.mark)
             self._awaited_replies[pending] += 1
-            callback = partial(self._on_answer, pending, node, index)
+            callback = partial(self._on_answer, pending, node, indices)
             try:
                 self._peers.ask(node, Kind.CONFLICTS, encode(request), timeout_ms, callback)
             except SadikError as error:
@@ -101,41 +108,50 @@ class EarlierUpdates:
         self._count_reply(pending)
 
     def _rival_primaries(self, pending: PendingBatch, routes: Routes) -> dict[NodeId, list[int]]:
-        """Return the other primaries of a batch's updates, each with the indices of its operations.
-
-        A node is left out if it has been demoted all the time and no node reaches it, because it has
-        coordinated nothing. In the scope of a site, only the nodes of that site can be rival coordinators.
-        """
-        view, current, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
+        """Return the rivals of a batch that began under ``routes``, each with its operations' indices."""
+        view = routes.view
+        rivals: dict[NodeId, list[int]] = {}
         for i in _updates_of(pending.batch):
-            bucket, partition = pending.bucket(i), view.partition_of(pending.batch.digest(i))
-            # A bucket with `w=local` uses the routes of this site's scope, and any other the cluster's.
-            scope = routes.for_bucket(bucket)
-            epochs = (current if scope is routes else current.site or current).epochs
-            for node in () if bucket.is_strong else view.owners(partition, bucket.properties.n, bucket.name):
-                # Site number 0 is this node's own site.
-                if scope is not routes and view.sites[view.nodes.index(node)]:
-                    continue
-                epoch = scope.epochs.get(node, 0)
-                is_running = self._peers.is_up(node) or node in current.indirect
-                # An odd epoch that has not changed means that the node was demoted all the time.
-                is_idle = epoch % 2 and epoch == epochs.get(node) and not is_running
-                if node != self._batches.node and not is_idle:
+            bucket = pending.bucket(i)
+            # Strongly consistent buckets have leaders, which takeover does not choose.
+            if bucket.is_strong:
+                continue
+            partition = view.partition_of(pending.batch.digest(i))
+            for node in view.owners(partition, bucket.properties.n, bucket.name):
+                if self._may_have_coordinated(node, bucket, routes):
                     rivals.setdefault(node, []).append(i)
         return rivals
 
+    def _may_have_coordinated(self, node: NodeId, bucket: Bucket, routes: Routes) -> bool:
+        """Return True if another primary may have coordinated a bucket's keys since ``routes`` applied."""
+        if node == self._batches.node:
+            return False
+        view, current = routes.view, self._batches.routes
+        current_epochs = current.epochs
+        if _is_in_site_scope(bucket, routes):
+            # Only the nodes of this site, which has the number 0, take part in its scope.
+            if view.sites[view.nodes.index(node)] != 0:
+                return False
+            current_epochs = (current.site or current).epochs
+        epoch = routes.for_bucket(bucket).epochs.get(node, 0)
+        was_demoted_throughout = is_demoted_epoch(epoch) and epoch == current_epochs.get(node)
+        # A demoted node still coordinates as a last resort, unless it is down. An indirect node is running,
+        # but only peers have a link to it.
+        is_running = self._peers.is_up(node) or node in current.indirect
+        return is_running or not was_demoted_throughout
+
     def _on_answer(
-        self, pending: PendingBatch, node: NodeId, index: list[int], outcome: bytes | Exception
+        self, pending: PendingBatch, node: NodeId, indices: list[int], outcome: bytes | Exception
     ) -> None:
-        """Fail the operations at ``index`` whose keys a primary reports as used, or all after an error."""
+        """Fail the operations at ``indices`` whose keys a primary reports as used, or all after an error."""
         text = f"node {node} may have taken over as coordinator of the key; may have been applied"
-        for i in index:
+        for i in indices:
             # The reply concatenates the first 8 bytes of the used keys' digests. An accidental match across
             # two of them is safe, because it only makes an outcome unknown.
             if not isinstance(outcome, bytes) or pending.batch.digest(i)[:8] in outcome:
                 refusals.end(pending.batch, i, Unavailable(text, maybe_applied=True))
         if self._count_reply(pending):
-            self._on_checked()
+            self._on_validated()
 
     def _count_reply(self, pending: PendingBatch) -> bool:
         """Count one reply to CONFLICTS. After the last one, release the client replies and return True."""
@@ -160,7 +176,7 @@ class EarlierUpdates:
 def needs_validation(
     pending: PendingBatch, *, current: Routes, me: NodeId, epoch: int, in_site: bool
 ) -> bool:
-    """Whether this node was demoted when it began a batch, or has been demoted since.
+    """Return True if this node was demoted when it began a batch, or has been demoted since.
 
     Args:
         epoch: This node's current epoch in the scope.
@@ -168,11 +184,19 @@ def needs_validation(
     """
     if (routes := pending.routes) is None or routes is current:
         return False
-    # `for_bucket` returns the site's routes for a bucket with `w=local`, and otherwise `routes` itself. An
-    # odd epoch means demoted at the start of the batch, and any other than the current one demoted since.
-    used = [routes.for_bucket(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
-    own_epochs = [scope.epochs.get(me, 0) for scope in used if (scope is not routes) == in_site]
-    return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
+    if routes.site is None:
+        is_in_scope = not in_site
+    else:
+        is_in_scope = any(_is_in_site_scope(span.bucket, routes) == in_site for span in pending.batch.spans)
+    if not is_in_scope:
+        return False
+    scope_routes = routes.site if in_site and routes.site else routes
+    first_epoch = scope_routes.epochs.get(me, 0)
+    return is_demoted_epoch(first_epoch) or first_epoch != epoch
+
+
+def _is_in_site_scope(bucket: Bucket, routes: Routes) -> bool:
+    return routes.for_bucket(bucket) is not routes
 
 
 def _updates_of(batch: columns.Batch) -> Iterable[int]:

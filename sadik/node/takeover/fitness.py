@@ -1,24 +1,10 @@
-"""Decides whether this node is fit to coordinate, from its health, its speed and its missing data.
-
-``service.py`` reads the result, and an unfit node demotes itself (``scopes.py``).
-"""
+"""Decides from this node's health, load and speed whether it should demote itself (``scopes.py``)."""
 
 from __future__ import annotations
-
-from enum import Enum
 
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.load import LoadMonitor
 from sadik.node.takeover.backoff import OVERLOADED, SLOW
-
-
-class LostData(Enum):
-    """The data that this node has lost, and is copying back from the other replicas (a *refill*)."""
-
-    NONE = 0
-    CACHES = 1
-    """Only cache buckets without ``w=local``. The node still coordinates its site's ``w=local`` buckets."""
-    ALL = 2
 
 
 class Fitness:
@@ -26,11 +12,9 @@ class Fitness:
 
     Attributes:
         is_slow: This node is starved of CPU time while most of its peers keep up.
-        lost_data: Set by ``service.py``, which reports it in this node's view.
     """
 
     def __init__(self, batches: BatchCoordinator, load: LoadMonitor) -> None:
-        self.lost_data = LostData.NONE
         self.is_slow = False
         self._batches, self._load = batches, load
 

@@ -56,8 +56,8 @@ class GracefulShutdown:
         self._replica_requests = batches.quorums.requests
         self._request_ms = config.limits.request_timeout_ms
         self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
-        # Client requests may wait during steps 1 to 3. Together these take at most half of the request
-        # timeout, which leaves the requests time for their next coordinator.
+        # Client requests may wait for a feature's drain, for the demotion, and for the elections. Three such
+        # waits take half of the request timeout, which leaves the requests time for their next coordinator.
         self._fast_step_ms = min(self._request_ms // 6, _TIMEOUT_MS)
         self._drain_ms = config.drain_timeout_ms
         peers.serve(Kind.STOPPING, self._on_stopping)
@@ -73,11 +73,12 @@ class GracefulShutdown:
         for feature in self._features:
             await feature.drain(self._step_ms)
         self._batches.health.mark_stopping()
-        await until(lambda: self._takeover.is_demoted or self._batches.is_alone, self._step_ms)
+        await until(lambda: self._takeover.is_demoted_everywhere or self._batches.is_alone, self._step_ms)
 
     async def finish(self) -> None:
         """Wait until no request of another node needs this one."""
-        await self._batches.protocol.resign(self._finish_ms + self._peers.limits.extra_ms(), self._step_ms)
+        timeout_ms = self._finish_ms + self._peers.limits.extra_ms()
+        await self._batches.protocol.resign(timeout_ms, election_ms=self._step_ms)
         await asyncio.gather(*map(self._send_stopping, self._members.linked()))
 
     async def _send_stopping(self, node: NodeId) -> None:

@@ -1,10 +1,11 @@
 """The client commands that wait during a takeover, because their key has no usable coordinator yet.
 
 A command is held while its coordinator is late with a reply (*silent*), or while this node must not yet
-coordinate a key that it has gained (rule 2 in ``agreement.py``). ``service.py`` owns the list and polls it.
+coordinate a key that it has gained (the handover rule in ``agreement.py``). ``service.py`` owns the list and
+polls it.
 
 Each callback runs once. It does not mean that the command can run now: the command is routed again, and may
-be held again.
+be held again. A callback must not raise, because the commands after it would never be resumed.
 """
 
 from __future__ import annotations

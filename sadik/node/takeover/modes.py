@@ -48,8 +48,8 @@ class BucketModes:
     def _digest_of(self, name: bytes) -> int:
         if name not in self.by_name:
             return 0
-        # Version 0.4.0 must compute the same digest, and knows only these two modes. The bucket's timestamp
-        # covers any other difference.
+        # Version 0.4.0 must compute the same digest, so every mode but "one" is hashed as "anywhere". The
+        # bucket's timestamp covers the differences among them.
         mode = "one" if self.by_name[name].updates == "one" else "anywhere"
         packed = msgspec.msgpack.encode((name, mode, self._timestamps[name]))
         return int.from_bytes(digest.digest(packed)[:7], "big")

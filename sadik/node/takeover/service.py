@@ -1,15 +1,17 @@
-"""The takeover service: exchanges views with the peers, and publishes the routes of the data path.
+"""The takeover service: exchanges reports with the peers, and publishes the routes of the data path.
 
-Every event (a peer's view, a tick, a change of links, layout, buckets or health) leads to ``_step``, which:
+A *report* (``ReportedView``) is a node's takeover view, and ``View`` is the layout with the live nodes. Every
+event (a peer's report, a tick, a change of links, layout, buckets or health) leads to ``_step``. That decides
+who is demoted in each *scope* (the cluster, and this node's site), sends this node's report, and gives the
+batch coordinator new ``Routes``. Its order follows from three rules of ``agreement.py``:
 
-1. advances each *scope* (the cluster, and this node's site), which decides who is demoted (``scopes.py``);
-2. sends this node's takeover view (``ReportedView``) to its peers, if that has changed;
-3. gives the batch coordinator new ``Routes``, which name each key's coordinator;
-4. validates the updates in flight, if this node was demoted (``conflicts.py``).
+- Report-first rule: a report precedes all later messages on a link, and takes effect before they do.
+- Handover rule: a key's next coordinator waits until this node reports that it is *drained*, that is, has
+  finished its *earlier updates*, which began under a previous routing state.
+- Validation rule: no node waits for a demoted one, so that node asks the other primaries for conflicts
+  before it acknowledges its earlier updates (``conflicts.py``).
 
-Read ``agreement.py`` first: it defines *routing state*, *drained* and the numbered rules.
-``site_failover.py`` defines *stale marks*. ``View`` is not a takeover view, but the layout and the live
-nodes.
+``situation.py`` defines up, reached, overdue and similar terms, and ``site_failover.py`` the *stale marks*.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, StorageError
-from sadik.ids import NodeId, node_of
+from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
 from sadik.members.view import View
@@ -43,13 +45,15 @@ from sadik.node.repair.hints.store import HintStore
 from sadik.node.takeover.agreement import UpdateAction, demoting
 from sadik.node.takeover.backoff import SLOW, SUSPECTED
 from sadik.node.takeover.conflicts import EarlierUpdates, needs_validation
-from sadik.node.takeover.fitness import Fitness, LostData
+from sadik.node.takeover.fitness import Fitness
 from sadik.node.takeover.held_commands import HeldCommands
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.modes import BucketModes
+from sadik.node.takeover.publishing import hinted_of, reason_of, routes_of
 from sadik.node.takeover.reachability import distances_to_report, suspected_of
-from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope, is_last_primary
+from sadik.node.takeover.scopes import Scope, SiteScope
 from sadik.node.takeover.site_failover import SiteFailover
+from sadik.node.takeover.situation import LostData, NodeSituation, is_last_primary
 
 log = logging.getLogger("sadik.members")
 
@@ -63,17 +67,21 @@ _POLL_S: Final = 0.004
 """The polling interval while commands are held, or updates from an earlier routing state are in flight."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
+_GRACE_ROUND_TRIPS: Final = 3
+"""The round trips that slow links add to ``NodeSituation.grace_ns``."""
+_ABANDON_DIVISOR: Final = 5
+"""An unneeded request to an overdue replica is abandoned after this fraction of the peer timeout."""
 _TICK_COST_MAX: Final = 256
-"""Once a tick's steps times the number of nodes exceed this, views are coalesced to save messages."""
+"""Once a tick's steps times the number of nodes exceed this, reports are coalesced to save messages."""
 
 _Scope = TypeVar("_Scope", bound=Scope)
 
 
 class Takeover:
-    """Maintains this node's takeover view, reports it to the peers, and merges their views.
+    """Maintains this node's report, sends it to the peers, and merges their reports.
 
     Args:
-        stored: The last values given to ``store``, by name.
+        stored: The last values given to ``persist``, by name.
 
     Attributes:
         is_silent: Returns whether a node's reply is slightly late. It is *overdue* after ``--takeover-ms``.
@@ -99,13 +107,13 @@ class Takeover:
         load: LoadMonitor,
         is_complete: Callable[[], bool],
         stored: Mapping[str, bytes],
-        store: Callable[[str, bytes], None],
+        persist: Callable[[str, bytes], None],
     ) -> None:
         self.is_silent = links.is_silent
         self.is_complete = is_complete
         self.is_warm: Callable[[], bool] = lambda: True
         self._batches, self._buckets, self._hints = batches, buckets, hints
-        self._members, self._peers, self._links, self._store = members, peers, links, store
+        self._members, self._peers, self._links, self._persist = members, peers, links, persist
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._takeover_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
         self._backdating, self._load, self._fitness = backdating, load, Fitness(batches, load)
@@ -115,14 +123,14 @@ class Takeover:
         self._earlier_updates = EarlierUpdates(batches, peers, self._update)
         self._cluster = self._load_scope(Scope, stored.get(EPOCHS), is_shared=not view.alone)
         self._site = self._load_scope(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
-        # The scopes in use. `_site` is among them only with several sites, but always merges views.
+        # The scopes in use. `_site` is among them only with several sites, but always merges reports.
         self._scopes: tuple[Scope, ...] = (self._cluster,)
-        self._agreement = self._cluster.agreement
+        self._reports = self._cluster.agreement.reports
         self.site_failover = SiteFailover(
-            self._me, buckets, self._agreement.reported, stored.get(MARKS), partial(store, MARKS)
+            self._me, buckets, self._reports, stored.get(MARKS), partial(persist, MARKS)
         )
         self.on_stale: Listeners[[]] = Listeners()
-        self._own_view: ReportedView | None = None
+        self._own_report: ReportedView | None = None
         self._overdue: list[NodeId] = []
         self._suspected: frozenset[NodeId] = frozenset()
         self._held = HeldCommands()
@@ -130,9 +138,12 @@ class Takeover:
         self._ticked_ns = self._first_link_ns = self._now_ns()
         # When this process last resumed from a pause. Its start does not count as one.
         self._woke_ns = self._ticked_ns - self._timeout_ns
-        self._is_settled = self._is_updating = self._needs_update = self._is_stopped = False
+        self._lost_data = LostData.NONE
+        # No timeout runs and no earlier update is in flight, so ticks and polls need no step.
+        self._is_settled = False
+        self._is_step_due = self._is_stepping = self._is_stopped = False
         self._tick_cost = 0
-        links.on_peer_view = self._on_peer_view
+        links.on_peer_view = self._on_peer_report
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
         self.on_demoted: Listeners[[]] = Listeners()
@@ -158,7 +169,7 @@ class Takeover:
     # For commands and operators.
 
     @property
-    def is_demoted(self) -> bool:
+    def is_demoted_everywhere(self) -> bool:
         return all(scope.is_demoted for scope in self._scopes)
 
     def has_changed_since(self, begun_ns: int) -> bool:
@@ -167,17 +178,17 @@ class Takeover:
 
     def reasons(self) -> dict[NodeId, str]:
         """Return the demoted nodes of the layout, each with the reason."""
-        view, agreement, reasons = self._view, self._agreement, {}
-        for node, is_up in zip(view.nodes, view.up, strict=True):
-            if agreement.state.is_demoted(node):
-                reported = self._own_view if node == self._me else agreement.reported.get(node)
-                answer = reported.reason if reported is not None and node not in self._overdue else ""
-                reasons[node] = (answer or "it is not responding") if is_up else "it is down"
+        reasons = {}
+        for node, is_up in zip(self._view.nodes, self._view.up, strict=True):
+            if self._cluster.agreement.state.is_demoted(node):
+                report = self._own_report if node == self._me else self._reports.get(node)
+                reason = report.reason if report is not None and node not in self._overdue else ""
+                reasons[node] = (reason or "it is not responding") if is_up else "it is down"
         return reasons
 
     def impaired(self) -> set[NodeId]:
         """Return the demoted nodes that are slow or have a broken link. The others only wait to return."""
-        unlinked = {node for link in self._agreement.inputs.topology.broken for node in link}
+        unlinked = {node for link in self._cluster.agreement.inputs.topology.broken for node in link}
         return {node for node, reason in self.reasons().items() if reason == SLOW or node in unlinked}
 
     def hold(self, resume: Callable[[], None], deadline_ns: int, node: NodeId | None = None) -> None:
@@ -220,7 +231,7 @@ class Takeover:
         inputs = self._site.agreement.inputs
         if self._overdue or inputs.topology.indirect or inputs.missing:
             return set()
-        hinted = [view.hinted for view in self._agreement.reported.values()]
+        hinted = [report.hinted for report in self._reports.values()]
         return {self._me, *self._others(are_up=True)}.difference(inputs.unfit, self._hints.waiting, *hinted)
 
     async def finish_failback(self, name: bytes, nodes: Collection[NodeId]) -> None:
@@ -228,7 +239,7 @@ class Takeover:
         if name in self.site_failover.marks:
             self.site_failover.unmark(name, {*nodes}.difference(self._others(are_up=False)))
             self._update()
-            # A view precedes all later messages (rule 1), so any round trip proves that it has arrived.
+            # By the report-first rule, any round trip proves that the new report has arrived.
             call = partial(self._peers.call, timeout_ms=self._timeout_ns // _MS)
             await wait_all(call(node, Kind.CONFLICTS, PROBE) for node in self._members.linked())
 
@@ -249,42 +260,50 @@ class Takeover:
     def on_refill(self, *, is_in_flight: bool) -> None:
         """Note that this node has lost its data and is copying it back, or that it has finished."""
         if not is_in_flight:
-            self._fitness.lost_data = LostData.NONE
-        elif self._fitness.lost_data is LostData.NONE:
+            self._lost_data = LostData.NONE
+        elif self._lost_data is LostData.NONE:
             # Otherwise ``before_cache_drop`` has already noted which data is lost.
-            self._fitness.lost_data = LostData.ALL
+            self._lost_data = LostData.ALL
         self._update()
 
     def before_cache_drop(self, caches: Collection[bytes]) -> None:
         """Note that only some caches will be refilled, so that this node can keep serving its site."""
         is_local = any(self._modes.by_name.get(name, RoutingMode()).is_local for name in caches)
-        if self._fitness.lost_data is not LostData.ALL:
-            self._fitness.lost_data = LostData.ALL if is_local else LostData.CACHES
+        if self._lost_data is not LostData.ALL:
+            self._lost_data = LostData.ALL if is_local else LostData.CACHES
         self._update()
 
     def on_tick(self, now_ns: int) -> None:
-        """Find the overdue peers, and recompute the view unless the cluster is healthy and unchanged."""
+        """Find the overdue peers, and run a step unless the cluster is healthy and unchanged."""
         self._note_stall(now_ns)
-        self._ticked_ns, self._tick_cost = now_ns, 0
+        self._ticked_ns = now_ns
+        self._tick_cost = 0
         overdue = self._links.find_overdue(now_ns)
-        is_any_demoted = any(scope.agreement.inputs.demoted or scope.is_demoted for scope in self._scopes)
-        self._fitness.compare_speed(len(self._agreement.reported))
-        # These inputs change without an event, such as the delivery of hints that a peer waits for.
-        may_have_changed = (
-            self._needs_update
-            or self._fitness.is_slow
-            or self._site.lags
-            or (self._own_view and not all(node in self._hints.waiting for node in self._own_view.hinted))
-            or self._batches.overload()
-            or (self._own_view and self._own_view.is_busy) != self._load.is_busy
-        )
-        if is_any_demoted or overdue or self._overdue or not self._is_settled or may_have_changed:
+        self._fitness.compare_speed(len(self._reports))
+        if overdue or self._overdue or not self._is_settled or self._may_have_changed_silently():
             self._overdue = overdue
             self._update()
         self._links.flush_view()
         if self._overdue:
-            # Stop waiting for overdue replicas in requests that do not need them for their quorum.
-            self._batches.quorums.unanswered.abandon_unneeded(self._overdue, now_ns - self._timeout_ns // 5)
+            before_ns = now_ns - self._timeout_ns // _ABANDON_DIVISOR
+            self._batches.quorums.unanswered.abandon_unneeded(self._overdue, before_ns)
+
+    def _may_have_changed_silently(self) -> bool:
+        """Return True if an input of ``_step`` that causes no event may have changed. Add new ones here."""
+        report = self._own_report
+        return bool(
+            report is None
+            or self._has_deferred_report
+            # Backoffs, `is_complete` and `is_warm` matter only to a demoted node. `is_linking` matters only
+            # to a scope that is not settled, and to the failback states.
+            or any(scope.agreement.inputs.demoted or scope.is_demoted for scope in self._scopes)
+            or self._site.failbacks
+            or self._fitness.is_slow
+            or self._batches.overload()
+            or report.is_busy != self._load.is_busy
+            # A peer waits for the delivery of its hints.
+            or any(node not in self._hints.waiting for node in report.hinted)
+        )
 
     def _note_stall(self, now_ns: int) -> None:
         """Detect from a late tick that this process was paused, and restart its backoff."""
@@ -298,7 +317,8 @@ class Takeover:
             self._poller = self._loop.call_later(_POLL_S, self._poll)
 
     def _poll(self) -> None:
-        self._poller, now_ns = None, self._now_ns()
+        self._poller = None
+        now_ns = self._now_ns()
         overdue = self._links.find_overdue(now_ns)
         if overdue != self._overdue or not self._is_settled:
             self._overdue = overdue
@@ -308,113 +328,136 @@ class Takeover:
             self._poll_soon()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._site.agreement.reported.pop(node, None)
-        if self._agreement.reported.pop(node, None) is not None:
+        self._site.agreement.reports.pop(node, None)
+        if self._reports.pop(node, None) is not None:
             self._update()
 
-    def _on_peer_view(self, node: NodeId, payload: bytes) -> None:
-        """Merge the view of another node. Raises ``ProtocolError``."""
+    def _on_peer_report(self, node: NodeId, payload: bytes) -> None:
+        """Merge the report of another node. Raises ``ProtocolError``."""
         if node not in self._members.linked():
             return
-        view, before = decoded(payload, ReportedView), self._agreement.reported.get(node)
-        self._backdating.merge_fence(view.fence, view.changes)
-        # Its view shows that the peer responds.
+        report, before = decoded(payload, ReportedView), self._reports.get(node)
+        self._backdating.merge_fence(report.fence, report.changes)
         self._overdue = [peer for peer in self._overdue if peer != node]
-        is_demoted = self._cluster.merge_view(node, view)
-        is_demoted |= self._site.merge_view(node, view) and self._site in self._scopes
-        if is_demoted:
+        demotes_in_cluster = self._cluster.merge_report(node, report)
+        demotes_in_site = self._site.merge_report(node, report)
+        was_just_demoted = demotes_in_cluster or (demotes_in_site and self._site in self._scopes)
+        if was_just_demoted:
             # A request that a peer forwarded before this demotion may since have been retried elsewhere. The
             # probe makes this node return such requests unexecuted.
             self._resume_guard.probe()
-        has_new_metadata = before is not None and not view.state.has_same_metadata(before.state)
-        if has_new_metadata and not view.state.has_same_metadata(self._agreement.state):
+        has_new_metadata = before is not None and not report.state.has_same_metadata(before.state)
+        if has_new_metadata and not report.state.has_same_metadata(self._cluster.agreement.state):
             # The peer has changed to a layout or buckets that this node does not know. Gossip with it.
             self._members.catch_up(node)
-        if is_demoted or self._tick_cost <= _TICK_COST_MAX:
-            # With a deferred view (`_needs_update`), replies in the inbox may be younger than that view. So
-            # `_validate_updates` must not deliver them first, which `is_from_peer` would do.
-            self._update(is_from_peer=not self._needs_update)
+        if was_just_demoted or self._tick_cost <= _TICK_COST_MAX:
+            # The queued replies arrived before this report, but perhaps after one that was deferred.
+            self._update(deliver_replies_first=not self._has_deferred_report)
         else:
-            self._needs_update = True
-            # Defer the step, but run it before any further message is handled (rule 1).
+            # Defer the step. By the report-first rule, it must run before any further message is handled.
+            self._is_step_due = True
             self._peers.before_next_messages(self._update)
 
-    # Computing the next view.
+    # Steps.
 
-    def _update(self, *, is_from_peer: bool = False) -> None:
-        """Recompute the view and routes. A reentrant call only makes the running loop repeat."""
-        self._needs_update = True
-        if self._is_updating:
+    @property
+    def _has_deferred_report(self) -> bool:
+        return self._is_step_due and not self._is_stepping
+
+    def _update(self, *, deliver_replies_first: bool = False) -> None:
+        """Run a step. A reentrant call only makes the running loop repeat.
+
+        Args:
+            deliver_replies_first: The replicas' queued replies precede all unprocessed reports, so the
+                updates that they complete need no validation. Nothing arrives during the loop.
+        """
+        self._is_step_due = True
+        if self._is_stepping:
             return
-        self._is_updating = True
+        self._is_stepping = True
         try:
-            while self._needs_update:
-                self._needs_update = False
+            while self._is_step_due:
+                self._is_step_due = False
                 self._peers.before_next_messages(None)
                 self._tick_cost += len(self._view.nodes)
-                self._step(is_from_peer)
+                self._step(deliver_replies_first=deliver_replies_first)
         finally:
-            self._is_updating = False
+            self._is_stepping = False
 
-    def _step(self, is_from_peer: bool) -> None:
-        """Run the four stages in the module docstring. ``is_from_peer``: a peer's view is the cause."""
+    def _step(self, *, deliver_replies_first: bool) -> None:
+        # Forget the finished updates first, because a leaving node demotes itself once none is left.
         self._earlier_updates.advance()
-        situation, routes, changes = self._situation(), self._batches.routes, []
-        has_sites = len(situation.view.site_names) > 1
-        self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
-        for scope in self._scopes:
-            before = scope.agreement.state
-            if scope is self._site:
-                self._apply_marks(situation)
-            changes.append(scope.step(situation))
-            if scope.agreement.state != before:
-                self._on_state_change(scope, before, situation)
-        if has_sites:
-            self.site_failover.note_routes(self._site.agreement.inputs)
-            self._batches.quorums.failover_buckets = self.site_failover.unmarked
-        elif self.site_failover.marks or self._site.lags:
-            self._apply_marks(situation)
-        # Track the updates before reporting the view, which would otherwise claim that they are drained.
-        if any(change is not UpdateAction.NONE for change in changes):
-            self._earlier_updates.track_in_flight()
-            self._earlier_updates.advance()
+        situation, disagreeing = self._situation(), self._batches.routes.disagreeing
+        actions = self._step_scopes(situation)
+        # Track the updates before the report, which would otherwise claim that they are drained.
+        if any(action is not UpdateAction.NONE for action in actions.values()):
+            self._track_updates()
+        # The routes hold back gained keys while a state is unconfirmed, so confirm before publishing them.
         for scope in self._scopes:
             scope.confirm_if_agreed(situation)
-        views = self._agreement.reported
-        self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
+        self._load.busy_peers = [node for node, report in self._reports.items() if report.is_busy]
         # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later. The log must
-        # start, and the view must be sent (rule 1), before `_publish` lets updates use the new routes.
-        self._batches.touched.follow(
-            [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
-        )
-        self._report_view(situation)
-        self._publish(situation)
-        # A peer with another layout or other buckets may pick other coordinators without waiting.
-        has_new_disagreement = bool(self._batches.routes.disagreeing - routes.disagreeing)
-        for scope, change in zip(self._scopes, changes, strict=True):
-            if change is UpdateAction.VALIDATE or has_new_disagreement or scope.agreement.awaits_layout:
-                self._validate_updates(scope, is_from_peer)
+        # start, and the report must be sent, before `_publish_routes` lets updates use the new routes.
+        agreeing = [node for node in self._reports if all(scope.agrees(node) for scope in self._scopes)]
+        self._batches.touched.follow(agreeing, self._reports)
+        self._send_report(situation)
+        self._publish_routes(situation)
+        # Validation comes after publishing, because it selects the batches that began under other routes. A
+        # peer with another layout or other buckets may pick other coordinators without waiting.
+        has_new_disagreement = bool(self._batches.routes.disagreeing - disagreeing)
+        for scope, action in actions.items():
+            if action is UpdateAction.VALIDATE or has_new_disagreement or scope.agreement.awaits_layout:
+                self._validate_updates(scope, deliver_replies_first=deliver_replies_first)
         self._is_settled = self._earlier_updates.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier_updates.is_empty:
             self._poll_soon()
 
+    def _step_scopes(self, situation: NodeSituation) -> dict[Scope, UpdateAction]:
+        """Decide who is demoted in each scope, and return what that means for the updates in flight."""
+        has_sites = len(situation.view.site_names) > 1
+        self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
+        actions = {self._cluster: self._step_scope(self._cluster, situation)}
+        if has_sites:
+            # The marks need the cluster's new topology, and are an input of the site's step.
+            self._apply_marks(situation)
+            actions[self._site] = self._step_scope(self._site, situation)
+            self.site_failover.note_routes(self._site.agreement.inputs)
+            self._batches.quorums.failover_buckets = self.site_failover.unmarked
+        elif self.site_failover.marks or self._site.failbacks:
+            # Only one site is left, so this drops the marks.
+            self._apply_marks(situation)
+        return actions
+
+    def _step_scope(self, scope: Scope, situation: NodeSituation) -> UpdateAction:
+        before = scope.agreement.state
+        action = scope.step(situation)
+        if scope.agreement.state != before:
+            self._on_state_change(scope, before, situation)
+        return action
+
+    def _track_updates(self) -> None:
+        """Count the updates in flight as earlier updates, except those that already have their quorum."""
+        self._earlier_updates.track_in_flight()
+        self._earlier_updates.advance()
+
     def _apply_marks(self, situation: NodeSituation) -> None:
         """Apply the stale marks. A change of the bypassed nodes is a change of coordinators."""
-        site, before = self._site, self.site_failover.bypassed
-        site.lags = self.site_failover.step(situation, self._agreement.inputs, is_starting=site.is_starting)
-        if self.site_failover.bypassed != before:
+        site, failover, before = self._site, self.site_failover, self.site_failover.bypassed
+        site.failbacks = failover.step(
+            situation, self._cluster.agreement.inputs, is_starting=site.is_starting
+        )
+        if failover.bypassed != before:
             site.changed_ns = situation.now_ns
             self._backdating.raise_fence(self._members.health.clocks_ms())
-            self._earlier_updates.track_in_flight()
-            self._earlier_updates.advance()
-        if self._me in self.site_failover.all_marked():
+            self._track_updates()
+        if self._me in failover.all_marked():
             self.on_stale()
 
     def _situation(self) -> NodeSituation:
         now_ns, up, slowest_ns = self._now_ns(), self._others(are_up=True), self._links.slowest_ns()
         linking_ns = self._timeout_ns + _LINK_ROUND_TRIPS * slowest_ns
         self._note_stall(now_ns)
-        is_hinted = any(self._me in view.hinted for view in self._agreement.reported.values())
+        is_hinted = any(self._me in report.hinted for report in self._reports.values())
         return NodeSituation(
             view=self._view,
             now_ns=now_ns,
@@ -426,12 +469,12 @@ class Takeover:
             modes=self._modes.by_name,
             modes_digest=self._modes.digest,
             linking_ns=linking_ns,
-            grace_ns=self._takeover_ns + 3 * slowest_ns,
+            grace_ns=self._takeover_ns + _GRACE_ROUND_TRIPS * slowest_ns,
             is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
-            trusts_link_failures=now_ns - self._woke_ns > self._timeout_ns,
-            own_reason=self._fitness.reason,
+            was_paused=now_ns - self._woke_ns <= self._timeout_ns,
+            self_demotion_reason=self._fitness.reason,
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
-            is_refilling=self._fitness.lost_data is LostData.ALL,
+            is_refilling=self._lost_data is LostData.ALL,
             degraded=self._degraded(),
         )
 
@@ -445,27 +488,27 @@ class Takeover:
             return
         # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
         with suppress(InvalidRequest, StorageError):
-            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingState(state.epochs, 0, 0)))
+            self._persist(
+                SITE_EPOCHS if is_site else EPOCHS, encode(RoutingState(state.epochs, layout=0, buckets=0))
+            )
         where = " in its site" if is_site else ""
         for node in state.epochs:
             if state.is_demoted(node) != before.is_demoted(node):
                 text = "is demoted" if state.is_demoted(node) else "coordinates its keys again"
                 log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
         if scope.is_demoted and not before.is_demoted(self._me):
-            self._load.demotions.value += not is_site
-            scope.backoff.begin(situation.own_reason or SUSPECTED, situation.now_ns)
+            if not is_site:
+                self._load.demotions.value += 1
+            scope.backoff.begin(situation.self_demotion_reason or SUSPECTED, situation.now_ns)
 
-    def _validate_updates(self, scope: Scope, is_from_peer: bool) -> None:
-        """Hold back and validate the updates that another coordinator may have missed (rule 3).
-
-        If a peer's view caused this step, the replies that arrived before that view still count.
-        """
-        if is_from_peer:
+    def _validate_updates(self, scope: Scope, *, deliver_replies_first: bool) -> None:
+        """Hold back the replies of updates that another coordinator may have missed (validation rule)."""
+        if deliver_replies_first:
             self._peers.deliver()
             self._earlier_updates.advance()
-        epoch, present = scope.agreement.state.epochs.get(self._me, 0), self._batches.routes
+        epoch, routes = scope.agreement.state.epochs.get(self._me, 0), self._batches.routes
         self._earlier_updates.hold_replies(
-            partial(needs_validation, current=present, me=self._me, epoch=epoch, in_site=scope is self._site)
+            partial(needs_validation, current=routes, me=self._me, epoch=epoch, in_site=scope is self._site)
         )
 
     def _others(self, *, are_up: bool) -> list[NodeId]:
@@ -474,105 +517,69 @@ class Takeover:
 
     def _degraded(self) -> frozenset[NodeId]:
         """Return the linked nodes, and this one, that accept no writes or are stopping."""
-        others = [node for node, view in self._agreement.reported.items() if view.is_degraded]
+        others = [node for node, report in self._reports.items() if report.is_degraded]
         return frozenset([*others, self._me] if self._is_degraded else others)
 
     @property
     def _is_degraded(self) -> bool:
-        """Whether this node accepts no writes, or is stopping and has drained and demoted itself."""
-        return self._health.write_error is not None or (self._health.is_stopping and self.is_demoted)
+        """True if this node accepts no writes, or is stopping and has drained and demoted itself."""
+        return self._health.write_error is not None or (
+            self._health.is_stopping and self.is_demoted_everywhere
+        )
 
-    # Reporting the view and publishing the routes.
+    # Sending the report and publishing the routes.
 
-    def _report_view(self, situation: NodeSituation) -> None:
-        """Build this node's takeover view, and send it to all peers if it has changed."""
-        cluster, site, views = self._cluster, self._site, self._agreement.reported
-        reason = (situation.own_reason or cluster.backoff.reason) if cluster.is_demoted else ""
-        if (
-            self._own_view is not None
-            and self._own_view.reason
-            and situation.own_reason
-            and self._own_view.is_degraded
-        ):
-            # Keep the text, because a number in it may change at each check and cause needless views.
-            reason = self._own_view.reason
-        state = [scope.agreement.state for scope in self._scopes]
-        marked = self.site_failover.all_marked() if site in self._scopes else set()
-        # A demoted or stale node does not return while a peer reports hints for it.
-        hinted = [
-            node
-            for node in self._hints.waiting
-            if node in marked or any(scope_state.is_demoted(node) for scope_state in state)
-        ]
-        view = ReportedView(
-            state=state[0],
+    def _send_report(self, situation: NodeSituation) -> None:
+        """Build this node's report, and send it to all peers if it has changed."""
+        site, failover = self._site, self.site_failover
+        stale = failover.all_marked() if site in self._scopes else set()
+        peers = {peer: self._reports[peer] for peer in situation.up if peer in self._reports}
+        report = ReportedView(
+            state=self._cluster.agreement.state,
             is_drained=self._earlier_updates.is_empty,
             reached=tuple(situation.reached),
-            hinted=tuple(sorted(hinted)),
+            hinted=hinted_of(self._hints.waiting, self._scopes, stale),
             is_degraded=self._is_degraded,
-            reason=reason[:MESSAGE_CHARACTERS_MAX],
+            reason=reason_of(self._cluster, situation, self._own_report)[:MESSAGE_CHARACTERS_MAX],
             is_refilling=situation.is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
-            distances=distances_to_report(
-                situation.down,
-                {peer: views[peer] for peer in situation.up if peer in views},
-                len(situation.view.nodes),
-            ),
+            distances=distances_to_report(situation.down, peers, len(situation.view.nodes)),
             site_epochs=site.agreement.state.epochs,
             site_order=site.order,
             is_starting=site.is_starting,
             is_busy=self._load.is_busy,
-            marks=self.site_failover.marks if self.site_failover.is_enabled else None,
-            yielded=tuple(name for name, nodes in self.site_failover.bypassed.items() if self._me in nodes),
-            refills_caches=self._fitness.lost_data is LostData.CACHES,
+            marks=failover.marks if failover.is_enabled else None,
+            yielded=tuple(name for name, nodes in failover.bypassed.items() if self._me in nodes),
+            is_refilling_caches=self._lost_data is LostData.CACHES,
         )
-        if view != self._own_view:
-            self._own_view = view
-            self._links.send_view(encode(view), is_lazy=self._tick_cost > _TICK_COST_MAX)
+        if report != self._own_report:
+            self._own_report = report
+            self._links.send_view(encode(report), is_lazy=self._tick_cost > _TICK_COST_MAX)
 
-    def _publish(self, situation: NodeSituation) -> None:
+    def _publish_routes(self, situation: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
-        health, demoted, degraded = self._health, self._agreement.inputs.demoted, self._degraded()
-        site = self._routes_of(self._site, situation, degraded, None) if self._site in self._scopes else None
-        routes = self._routes_of(self._cluster, situation, degraded, site)
-        health.degraded_nodes = degraded
-        if demoted != health.demoted_nodes:
-            health.demoted_nodes = demoted
+        # This step may have demoted a stopping node, so `situation.degraded` can be out of date.
+        degraded, demoted = self._degraded(), self._cluster.agreement.inputs.demoted
+        routes = routes_of(
+            self._me,
+            self._cluster,
+            self._site if self._site in self._scopes else None,
+            situation,
+            degraded=degraded,
+            lacks_data=self._lost_data is not LostData.NONE,
+            has_run_anti_entropy=self.site_failover.has_run_anti_entropy,
+        )
+        self._health.degraded_nodes = degraded
+        # Readers detect a change of this set by its identity.
+        if demoted != self._health.demoted_nodes:
+            self._health.demoted_nodes = demoted
         if routes != self._batches.routes:
             self._batches.on_routes(routes)
             if any(scope.is_demoted for scope in self._scopes):
                 self.on_demoted()
             self.retry_held()
         self._report_health()
-
-    def _routes_of(
-        self, scope: Scope, situation: NodeSituation, degraded: frozenset[NodeId], site: Routes | None
-    ) -> Routes:
-        """Build the routes of one scope. Those of the cluster contain those of the ``site``."""
-        agreement, views = scope.agreement, self._agreement.reported
-        refilling = [node for node in situation.reached if node in views and views[node].lacks_data]
-        if self._fitness.lost_data is not LostData.NONE:
-            refilling.append(self._me)
-        unreached = {*situation.view.nodes} - {*situation.reached, self._me} if refilling else ()
-        # The shift keeps equal tags of the two scopes from cancelling out.
-        tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
-        is_site = scope is self._site
-        has_outage = is_site and (situation.down or agreement.inputs.unfit)
-        return Routes(
-            agreement.inputs,
-            agreement.earlier,
-            avoided=(agreement.inputs.demoted - {self._me}) | degraded,
-            holds_updates=scope.is_leaving or agreement.holds_updates,
-            disagreeing=agreement.disagreeing(),
-            epochs=agreement.state.epochs,
-            tag=tag,
-            refilling=frozenset(refilling),
-            unreached=len({*map(node_of, unreached)}),
-            site=site,
-            responsive=frozenset([self._me, *situation.reached] if has_outage else ()),
-            has_run_anti_entropy=is_site and self.site_failover.has_run_anti_entropy,
-        )
 
     def retry_held(self) -> None:
         """Resume all held commands, because their routes may have changed."""
@@ -582,6 +589,7 @@ class Takeover:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
     def _report_health(self) -> None:
-        suspected = suspected_of(self._agreement.inputs.demoted, self._agreement.reported, self._overdue)
-        newly, self._suspected = suspected - self._suspected, suspected
+        suspected = suspected_of(self._cluster.agreement.inputs.demoted, self._reports, self._overdue)
+        newly = suspected - self._suspected
+        self._suspected = suspected
         self.on_health(self._health.demoted_nodes | self._health.degraded_nodes, newly)

@@ -5,14 +5,17 @@ it has one, and otherwise the client's site. Local quorums of different sites do
 site must not simply resume. ``service.py`` applies these rules:
 
 * A node that writes while its routes skip a site *marks* the skipped primaries as stale. It stores its marks,
-  and reports them in its view. It is the *holder* of these marks.
+  and sends them in its report. It is the *holder* of these marks.
 * Routes *bypass* marked nodes. A marked node *yields* by leaving its keys to the fallback site.
-* Only a failback in which this node takes part removes its marks (``node/keyspace/failback.py``). No timer or
-  restored link does.
+* A mark lasts until a failback in which its holder takes part (``node/keyspace/failback.py``), or until it
+  means nothing, because its node has left or its bucket has no site quorums. No timer or restored link
+  removes it.
 
 The fallback site may itself lack writes that a third site has. So its reads include the primaries of all
 sites until it has run anti-entropy with them (``node/keyspace/fallback_site_repair.py``). Any change of the
 available nodes voids that anti-entropy round.
+
+``situation.py`` defines up, down, reached, indirect, running, missing and unfit.
 """
 
 from __future__ import annotations
@@ -26,9 +29,9 @@ from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs
+from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs, RoutingMode
 from sadik.node.takeover.messages import Marks, ReportedView
-from sadik.node.takeover.scopes import NodeSituation
+from sadik.node.takeover.situation import NodeSituation
 
 
 class _StoredMarks(Packed, frozen=True):
@@ -38,9 +41,12 @@ class _StoredMarks(Packed, frozen=True):
 class SiteFailover:
     """Holds this node's stale marks, and derives from them and the peers' marks which nodes to bypass.
 
+    In each takeover step, ``step`` provides an input of the site's routes, and ``note_routes`` then gets the
+    result. So ``step`` sees the ``unmarked`` of the previous routes, which are still in use.
+
     Args:
-        peer_views: The latest view of each linked node.
-        stored: The last value given to ``store``.
+        reports: The latest report of each linked node.
+        stored: The last value given to ``persist``.
 
     Attributes:
         is_enabled: This node can take part in a failback. Marks are used only if all linked nodes can.
@@ -56,16 +62,19 @@ class SiteFailover:
         self,
         me: NodeId,
         buckets: BucketRegistry,
-        peer_views: Mapping[NodeId, ReportedView],
+        reports: Mapping[NodeId, ReportedView],
         stored: bytes | None,
-        store: Callable[[bytes], None],
+        persist: Callable[[bytes], None],
     ) -> None:
         with reading("list of stale replicas"):
             self.marks: Marks = {} if stored is None else decoded(stored, _StoredMarks).marks
         self.is_enabled = False
         self.unmarked: dict[bytes, frozenset[NodeId]] = {}
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
-        self._me, self._buckets, self._peer_views, self._store = me, buckets, peer_views, store
+        self._me = me
+        self._buckets = buckets
+        self._reports = reports
+        self._persist = persist
         # The inputs of the last ``note_routes``, kept to detect changes.
         self._routed_by: tuple[RoutingInputs, Marks, bool] | None = None
         self._availability: object = None
@@ -74,18 +83,17 @@ class SiteFailover:
 
     @property
     def _has_old_peer(self) -> bool:
-        """Whether a peer ignores marks (before 0.6.0). Commands would be forwarded in circles then."""
-        return any(view.marks is None for view in self._peer_views.values())
+        """True if a peer ignores marks (before 0.6.0). Commands would be forwarded in circles then."""
+        return any(report.marks is None for report in self._reports.values())
 
     def by_bucket(self) -> dict[bytes, dict[NodeId, tuple[NodeId, ...]]]:
         """Return the marks of this node and its peers, by bucket and by the node that holds them."""
         by_bucket: dict[bytes, dict[NodeId, tuple[NodeId, ...]]] = {}
-        for node, marks in (
-            (self._me, self.marks),
-            *((node, view.marks) for node, view in self._peer_views.items()),
-        ):
-            for name, stale in (marks or {}).items():
-                by_bucket.setdefault(name, {})[node] = stale
+        marks_by_holder = [(self._me, self.marks)]
+        marks_by_holder += [(node, report.marks or {}) for node, report in self._reports.items()]
+        for holder, marks in marks_by_holder:
+            for name, stale in marks.items():
+                by_bucket.setdefault(name, {})[holder] = stale
         return by_bucket
 
     def all_marked(self) -> set[NodeId]:
@@ -102,81 +110,108 @@ class SiteFailover:
         marks = {name: nodes for name, nodes in marks.items() if nodes}
         if marks != self.marks:
             self.marks = marks
-            # A failure is tolerable, because the other nodes on this side hold the same marks.
+            # A failure is tolerable, because the other nodes that skip the same primaries copy the marks.
             with suppress(InvalidRequest, StorageError):
-                self._store(encode(_StoredMarks(marks)))
+                self._persist(encode(_StoredMarks(marks)))
 
     def note_routes(self, inputs: RoutingInputs) -> None:
-        """Compute ``unmarked``: the primaries that the site's current routes skip, and that have no mark."""
-        view, unlinked = inputs.view, inputs.missing | inputs.topology.indirect
-        availability = view.layout.mark, view.up, unlinked, inputs.unfit, inputs.modes
+        """Take the site's new routing inputs, and update ``has_run_anti_entropy`` and ``unmarked``."""
+        unlinked = inputs.missing | inputs.topology.indirect
+        availability = inputs.view.layout.mark, inputs.view.up, unlinked, inputs.unfit, inputs.modes
         if availability != self._availability:
-            self._availability, self.has_run_anti_entropy = availability, False
+            self._availability = availability
+            self.has_run_anti_entropy = False
             self.on_change()
         uses_marks = self.is_enabled and not self._has_old_peer
-        if (inputs, self.marks, uses_marks) == self._routed_by:
-            return
-        self._routed_by, self.unmarked = (inputs, self.marks, uses_marks), {}
-        if not uses_marks or (all(view.up) and not inputs.unfit):
-            return
+        if (inputs, self.marks, uses_marks) != self._routed_by:
+            self._routed_by = inputs, self.marks, uses_marks
+            self.unmarked = self._find_unmarked(inputs) if uses_marks else {}
+
+    def _find_unmarked(self, inputs: RoutingInputs) -> dict[bytes, frozenset[NodeId]]:
+        """Return by bucket the primaries that routes skip for a later site, and that have no mark yet."""
+        if all(inputs.view.up) and not inputs.unfit:
+            return {}
+        # Buckets with the same routing rule skip the same primaries, which are expensive to compute.
         rules = {name: inputs.rule(self._buckets.get(name)) for name in inputs.modes}
         skipped = {rule: inputs.skipped(rule) for rule in set(rules.values())}
-        for name, rule in rules.items():
-            if nodes := skipped[rule].difference(self.marks.get(name, ())):
-                self.unmarked[name] = nodes
+        unmarked = {name: skipped[rule].difference(self.marks.get(name, ())) for name, rule in rules.items()}
+        return {name: nodes for name, nodes in unmarked.items() if nodes}
 
     def step(
         self, situation: NodeSituation, cluster: RoutingInputs, *, is_starting: bool
     ) -> dict[bytes, FailbackState]:
-        """Update ``bypassed``, and return the state of each bucket whose stale replicas may be running.
+        """Update and store this node's marks, update ``bypassed``, and return the buckets' failback states.
 
-        Other buckets need no such state, because routes skip a node that is down anyway.
+        A bucket whose stale replicas are certainly not running gets no state, because routes skip them
+        anyway.
 
         Args:
             cluster: The routing inputs of the cluster's scope.
+            is_starting: This node has been demoted in its site ever since it started.
         """
-        before, self.bypassed, lags = self.bypassed, {}, {}
-        # `is_meshed`: all running nodes are linked. A peer's view may arrive before the peer counts as up,
-        # and the topology then omits the broken links on its side, so that case does not count.
-        is_meshed = not cluster.topology.broken and self._peer_views.keys().isdisjoint(situation.down)
+        # The nodes are *meshed* if all running ones are linked. A peer's report may arrive before the peer
+        # counts as up, and the topology then omits that peer's broken links, so that case does not count.
+        is_meshed = not cluster.topology.broken and self._reports.keys().isdisjoint(situation.down)
         running = {self._me, *situation.up, *cluster.topology.indirect}
+        was_away = is_starting or situation.was_paused
+        bypassed, failbacks = {}, {}
         for name, holders in self.by_bucket().items():
             mode = situation.modes.get(name)
-            if mode is None or not mode.is_local or len(situation.view.site_names) < 2 or self._has_old_peer:
-                # The marks no longer apply to this bucket, so drop them.
+            if mode is None or not self._do_marks_apply(mode, situation):
                 self.unmark(name, holders.get(self._me, ()))
                 continue
-            # Drop the marks on nodes that have left the layout.
-            self.unmark(name, {*holders.get(self._me, ())}.difference(situation.view.nodes))
-            stale = self._stale(situation, holders, has_home=bool(mode.home))
-            # Copy the peers' marks on the nodes that this node's routes skip too, so that the marks survive
-            # the failure of the node that has written.
-            self.mark(name, stale.intersection(self.unmarked.get(name, ())))
-            # Bypass all stale nodes, even this one, if it has just started or was paused. Otherwise the stale
-            # side may have served clients too, so it yields only once the fallback site can read those
-            # writes, that is, once all running nodes are linked (`is_meshed`).
-            if is_starting or not situation.trusts_link_failures or (mode.home and is_meshed):
-                bypassed = stale
-            else:
-                # Keep bypassing the nodes that were bypassed before, or that this node has marked itself.
-                # Without a home, bypass all other stale nodes too.
-                kept = {*before.get(name, ()), *self.marks.get(name, ())}
-                bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
-            self.bypassed[name] = bypassed
+            has_home = bool(mode.home)
+            stale = self._stale(situation, holders, has_home=has_home)
+            self._update_marks(name, stale, situation)
+            bypassed[name] = self._to_bypass(
+                name, stale, has_home=has_home, is_meshed=is_meshed, was_away=was_away
+            )
             if is_starting or situation.is_linking or not running.isdisjoint(stale):
-                # With a home, a bypassed node may still be coordinating the same keys. So updates wait
-                # (`is_contested`) until those nodes have yielded, and drained their own updates.
-                rivals = [
-                    self._peer_views[node]
-                    for node in situation.reached
-                    if node in bypassed and node in self._peer_views
-                ]
-                have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
-                voters = frozenset([self._me, *situation.reached]) - situation.degraded
-                lags[name] = FailbackState(
-                    stale, bypassed, voters, is_contested=bool(mode.home) and is_meshed and not have_yielded
+                failbacks[name] = FailbackState(
+                    stale=stale,
+                    bypassed=bypassed[name],
+                    voters=frozenset([self._me, *situation.reached]) - situation.degraded,
+                    # With a home, a bypassed node may still be coordinating the same keys, so updates wait.
+                    is_contested=has_home
+                    and is_meshed
+                    and not self._have_yielded(name, bypassed[name], situation),
                 )
-        return lags
+        self.bypassed = bypassed
+        return failbacks
+
+    def _do_marks_apply(self, mode: RoutingMode, situation: NodeSituation) -> bool:
+        return mode.is_local and len(situation.view.site_names) > 1 and not self._has_old_peer
+
+    def _update_marks(self, name: bytes, stale: frozenset[NodeId], situation: NodeSituation) -> None:
+        """Drop a bucket's marks on nodes that have left the layout, and copy some of the peers' marks."""
+        self.unmark(name, {*self.marks.get(name, ())}.difference(situation.view.nodes))
+        # Copy the marks on nodes that this node's routes skip too, so that they outlive their first holder.
+        self.mark(name, stale.intersection(self.unmarked.get(name, ())))
+
+    def _to_bypass(
+        self, name: bytes, stale: frozenset[NodeId], *, has_home: bool, is_meshed: bool, was_away: bool
+    ) -> frozenset[NodeId]:
+        """Return which of a bucket's stale nodes to bypass. If that includes this node, it yields.
+
+        Suppose that a network partition cuts the home site off, and both sites keep serving their clients.
+        Each then has writes that the other lacks. If the home yielded as soon as one link came back, the
+        fallback site might be unable to read the home's writes. So it yields only once the nodes are meshed.
+
+        Args:
+            was_away: This node has just started or was paused, so it has served no clients meanwhile.
+        """
+        if was_away or (has_home and is_meshed):
+            return stale
+        bypassed_or_marked = stale & {*self.bypassed.get(name, ()), *self.marks.get(name, ())}
+        if has_home:
+            return bypassed_or_marked
+        # Without a home, each site serves its own clients, so a peer's mark does not make this node yield.
+        return bypassed_or_marked | (stale - {self._me})
+
+    def _have_yielded(self, name: bytes, bypassed: frozenset[NodeId], situation: NodeSituation) -> bool:
+        """Return True if all reached, bypassed nodes have yielded a bucket, and drained their updates."""
+        rivals = bypassed.intersection(situation.reached, self._reports)
+        return all(name in self._reports[node].yielded and self._reports[node].is_drained for node in rivals)
 
     def _stale(
         self, situation: NodeSituation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
@@ -184,6 +219,9 @@ class SiteFailover:
         """Return the marked nodes of a bucket that affect this node's routes.
 
         If the bucket has no home, a mark on a node of another site concerns only the marking site's clients.
+
+        Args:
+            holders: The marked nodes, by the holder of the marks.
         """
         site_of = situation.view.layout.zones.get
         return frozenset(

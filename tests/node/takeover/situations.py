@@ -5,7 +5,7 @@ from __future__ import annotations
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
 from sadik.node.takeover.messages import ReportedView, RoutingState
-from sadik.node.takeover.scopes import NodeSituation
+from sadik.node.takeover.situation import NodeSituation
 from tests.members.layouts import layout_of
 
 NAMES = ("a1", "a2", "a3", "b1", "b2", "c1")
@@ -29,8 +29,8 @@ def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
         linking_ns=LINKING_NS,
         grace_ns=0,
         is_linking=False,
-        trusts_link_failures=True,
-        own_reason="",
+        was_paused=False,
+        self_demotion_reason="",
         is_behind=False,
         is_refilling=False,
         degraded=frozenset(),

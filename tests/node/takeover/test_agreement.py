@@ -62,7 +62,7 @@ class Node:
             self.earlier |= self.in_flight
         if change is UpdateAction.VALIDATE:
             self.hold_replies()
-        if not agreement.lagging(self.world.members) or "wait" not in self.world.rules:
+        if not agreement.awaited(self.world.members) or "wait" not in self.world.rules:
             agreement.confirm()
         reported = ReportedView(state, not self.earlier & self.in_flight, (), (), False, "")
         if reported != self.reported:
@@ -74,7 +74,7 @@ class Node:
             update.must_validate = True
 
     def merge_view(self, sender, reported):
-        self.agreement.reported[sender.name] = reported
+        self.agreement.reports[sender.name] = reported
         if self.agreement.awaits_layout and "hold" in self.world.rules:
             self.hold_replies()
         self.step(merged(self.agreement.state.epochs, reported.state.epochs))
@@ -83,11 +83,13 @@ class Node:
         agreement = self.agreement
         if agreement.holds_updates and "hold" in self.world.rules:
             return False
-        return all(coordinator(one) == self.name for one in (agreement.inputs, *agreement.earlier))
+        return all(coordinator(one) == self.name for one in (agreement.inputs, *agreement.earlier_inputs))
 
     def begin(self):
         if self.may_begin():
-            self.world.send_all(self, Node.answer, Update(self.agreement.inputs, self.agreement.earlier))
+            self.world.send_all(
+                self, Node.answer, Update(self.agreement.inputs, self.agreement.earlier_inputs)
+            )
 
     def answer(self, sender, update):
         self.world.send(self, sender, Node.commit, update, self.known)

@@ -1,6 +1,6 @@
 """The time for which a demoted node stays out."""
 
-from sadik.node.takeover.backoff import STARTS, DemotionBackoff
+from sadik.node.takeover.backoff import STARTING, DemotionBackoff
 
 S = 1_000_000_000
 
@@ -11,7 +11,7 @@ def ends_at(backoff, at_ns):
 
 def test_a_starting_node_waits_only_to_catch_up():
     backoff = DemotionBackoff(S // 10, 5 * S)
-    assert backoff.reason == STARTS
+    assert backoff.reason == STARTING
     assert ends_at(backoff, 5 * S)
     backoff.note_unhealthy(6 * S)
     assert ends_at(backoff, 6 * S)

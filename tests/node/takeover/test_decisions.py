@@ -20,7 +20,7 @@ from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.sizes import QuorumSizes
-from sadik.node.takeover.backoff import OVERLOADED, STARTS, SUSPECTED
+from sadik.node.takeover.backoff import OVERLOADED, STARTING, SUSPECTED
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.service import EPOCHS, Takeover
 from tests.network import pass_ms
@@ -60,7 +60,7 @@ class Scripted:
             load=LoadMonitor(SystemClock(), lambda: (0, 0), Registry()),
             is_complete=lambda: True,
             stored={},
-            store=self.stored.__setitem__,
+            persist=self.stored.__setitem__,
         )
         self.takeover.on_health.subscribe(self.on_health)
 
@@ -222,7 +222,7 @@ async def test_a_minority_waits_for_missing_nodes_only_shortly_after_its_first_l
 @in_virtual_time
 async def test_a_starting_node_returns_once_it_is_in_touch_and_up_to_date_or_needed(view, returns):
     node = Scripted(down="bc")
-    assert node.takeover.reasons() == {"a": STARTS}
+    assert node.takeover.reasons() == {"a": STARTING}
     node.down.clear()
     node.merge_view("b")
     node.merge_view("c", **view)
@@ -375,7 +375,7 @@ async def test_updates_are_validated_after_a_demotion_and_on_any_news_while_demo
     node.merge_view("b", {"a": 2 + is_demoted})
     update, node.peers.deliveries = node.agree().begin_update(), 0
     node.merge_view("b", **news)
-    must_validate = bool(news and node.takeover.is_demoted)
+    must_validate = bool(news and node.takeover.is_demoted_everywhere)
     assert (update.held_runs is not None) == must_validate
     assert node.peers.deliveries == (must_validate or "layout" in news)
     node.merge_view("b", **news)

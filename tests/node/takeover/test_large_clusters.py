@@ -11,13 +11,13 @@ pytestmark = pytest.mark.deep
 
 
 def test_the_views_of_a_cluster_grow_no_faster_than_its_links(monkeypatch):
-    counts, on_told = [], Takeover._on_peer_view
+    counts, on_told = [], Takeover._on_peer_report
 
     def count(self, node, payload):
         counts[-1] += 1
         on_told(self, node, payload)
 
-    monkeypatch.setattr(Takeover, "_on_peer_view", count)
+    monkeypatch.setattr(Takeover, "_on_peer_report", count)
     for nodes in (9, 18):
         counts.append(0)
         # The two sizes form in different ways, so only their runs are compared.

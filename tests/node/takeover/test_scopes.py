@@ -8,7 +8,7 @@ import pytest
 
 from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.takeover.backoff import SUSPECTED
-from sadik.node.takeover.messages import RoutingState
+from sadik.node.takeover.messages import RoutingState, SiteOrder
 from sadik.node.takeover.scopes import SiteScope
 from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_told_by
 
@@ -27,7 +27,7 @@ def step(scope, me, told=(), **facts):
     """Let all linked peers report, with the fields that ``told`` gives, and return the next choice."""
     now = situation(me, **facts)
     for peer in now.up:
-        scope.merge_view(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
+        scope.merge_report(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
     scope.step(now)
     return scope.agreement.inputs
 
@@ -38,14 +38,17 @@ def test_only_the_first_member_of_a_site_publishes_its_distances(me):
     for version, nearest in (1, others), (1, others), (2, others[::-1]):
         order = (me[0], *nearest)
         assert step(scope, me, nearest=order).nearest == (order if me[1] == "1" else ())
-        assert scope.order[0] == version * (me[1] == "1")
+        assert scope.order.version == version * (me[1] == "1")
 
 
 @pytest.mark.parametrize("newest", ["a1", "a3"])
 def test_a_member_adopts_the_newest_order_of_its_own_site(newest):
-    told = {name: {"site_order": (4, ACB) if name[0] == "a" else (9, tuple("bca"))} for name in NAMES}
+    told = {
+        name: {"site_order": SiteOrder(4, ACB) if name[0] == "a" else SiteOrder(9, tuple("bca"))}
+        for name in NAMES
+    }
     scope = scope_of("a2")
-    assert step(scope, "a2", told | {newest: {"site_order": (5, ABC)}}, nearest=ACB).nearest == ABC
+    assert step(scope, "a2", told | {newest: {"site_order": SiteOrder(5, ABC)}}, nearest=ACB).nearest == ABC
     assert step(scope, "a2", told, nearest=ACB).nearest == ABC
 
 
@@ -53,7 +56,10 @@ def test_a_member_adopts_the_newest_order_of_its_own_site(newest):
 @pytest.mark.parametrize("fault", ["down", "overdue", "demoted"])
 def test_the_order_stays_while_any_member_may_lack_writes(fault, other):
     scope = scope_of("a1", [other] * (fault == "demoted"))
-    told, facts = {"a2": {"site_order": (3, ABC)}, "a3": {"site_order": (3, ABC)}}, {fault: [other]}
+    told, facts = (
+        {"a2": {"site_order": SiteOrder(3, ABC)}, "a3": {"site_order": SiteOrder(3, ABC)}},
+        {fault: [other]},
+    )
     facts.pop("demoted", None)
     assert step(scope, "a1", told, nearest=ACB, **facts).nearest == (ABC if other[0] == "a" else ACB)
 
@@ -62,7 +68,7 @@ def test_a_node_passes_on_the_epochs_of_other_sites_and_hears_of_its_own_demotio
     scope = scope_of("c1")
     step(scope, "c1", {"b1": {"site_epochs": {"b2": 1}}, "a1": {"site_epochs": {"a3": 2}}})
     assert scope.agreement.state.epochs == {"a3": 2, "b2": 1}
-    assert scope.merge_view("a1", view_told_by("a1", site_epochs={"c1": 1}))
+    assert scope.merge_report("a1", view_told_by("a1", site_epochs={"c1": 1}))
 
 
 def test_a_member_waits_for_the_agreement_only_of_members_that_take_part():

@@ -157,7 +157,7 @@ def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_t
         ({"topology": broken("a2", "c1")}, []),
         ({"down": ["b1"]}, []),
         ({"topology": broken("a2", "c1"), "is_starting": True}, [b"at a", b"anywhere"]),
-        ({"topology": broken("a2", "c1"), "trusts_link_failures": False}, [b"at a", b"anywhere"]),
+        ({"topology": broken("a2", "c1"), "was_paused": True}, [b"at a", b"anywhere"]),
     ],
 )
 def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_with_all_links(facts, yields):
