@@ -664,7 +664,9 @@ class Cluster:
         self, name: str, key: bytes, kind: int, bucket: bytes = BUCKET, options: RequestOptions = NO_OPTIONS
     ) -> kernel.CollectionIndex | None:
         """The collection of a key, compared with R replicas. Errors are raised."""
-        return await self.transact(name, lambda one: one.members(one.key(key), kind), bucket, options)
+        return await self.transact(
+            name, lambda one: one.whole_collection(one.key(key), kind), bucket, options
+        )
 
     async def update(
         self,

@@ -97,15 +97,15 @@ class Call:
 
     def members(self, kind: int) -> kernel.CollectionIndex | None:
         """The collection under the first key, or None if it is missing (``Transaction.members``)."""
-        return self.transaction.members(self.record, kind)
+        return self.transaction.whole_collection(self.record, kind)
 
     def members_of(self, key: bytes, kind: int) -> kernel.CollectionIndex | None:
         """The collection under any key, or None if it is missing."""
-        return self.transaction.members(self.transaction.key(key), kind)
+        return self.transaction.whole_collection(self.transaction.key(key), kind)
 
     def is_one_commit(self) -> bool:
         """True if one commit can write all of the command's keys."""
-        if self.transaction.is_one_group:
+        if self.transaction.is_one_commit_group:
             return True
         bucket, group = self.transaction.bucket, self.replication.commit_group
         return len({group(bucket, record.key) for record in self.records}) == 1

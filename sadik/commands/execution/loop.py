@@ -89,7 +89,7 @@ class TransactionLoop:
         self._holders = holders
         self._resume = resume
         self._replication = services.replication_of(bucket)
-        self._state = self._replication.state(self._store.bucket(bucket))
+        self._state = self._replication.routing_token(self._store.bucket(bucket))
         self._copies = RemoteCopies()
         self._sent: SentFingerprints | None = None
         self._transaction: Transaction = None  # type: ignore[assignment]
@@ -138,7 +138,7 @@ class TransactionLoop:
                 transaction = self._transaction
                 if transaction.unconfirmed_records or transaction.unconfirmed_collections:
                     if self._sent is not None:
-                        self._replication.confirm(transaction, self._options, self._sent)
+                        self._replication.apply_fingerprints(transaction, self._options, self._sent)
                     if transaction.unconfirmed_records or transaction.unconfirmed_collections:
                         self._ask()
                         return
@@ -164,7 +164,7 @@ class TransactionLoop:
         """Whether the routing state is unchanged since the loop began, so the commands still belong here."""
         if self._services.replication_of(self._bucket) is not self._replication:
             return False
-        state = self._replication.state(self._store.bucket(self._bucket))
+        state = self._replication.routing_token(self._store.bucket(self._bucket))
         return state is self._state or state == self._state
 
     # Run.

@@ -21,7 +21,7 @@ class PipelineStages:
     def __init__(self, replication: Replication, bucket: Bucket) -> None:
         self._replication = replication
         self._bucket = bucket
-        self._is_one_part = replication.is_one_part(bucket)
+        self._is_one_subcommand_group = replication.is_one_subcommand_group(bucket)
         self._groups: set[Hashable] = set()
         self._has_writes = False
 
@@ -30,11 +30,11 @@ class PipelineStages:
         is_first = not self._groups
         if job.node is not None:
             self._groups.add(job.node)
-        elif self._is_one_part and job.keys:
+        elif self._is_one_subcommand_group and job.keys:
             self._groups.add(None)
         else:
             self._groups.update(
-                [self._replication.part_group(self._bucket, key) for key in job.keys] or [job]
+                [self._replication.subcommand_group(self._bucket, key) for key in job.keys] or [job]
             )
         self._has_writes |= job.writes
         return is_first or not self._has_writes or len(self._groups) == 1

@@ -83,7 +83,7 @@ def _by_coordinator(call: Call, words: list[bytes]) -> list[list[bytes]]:
     bucket, replication = call.server.node.buckets.get(call.session.bucket), call.replication
     parts: dict[Hashable, list[bytes]] = {}
     for at in command.key_positions(words):
-        parts.setdefault(replication.part_group(bucket, words[at]), words[:1]).extend(
+        parts.setdefault(replication.subcommand_group(bucket, words[at]), words[:1]).extend(
             words[at : at + command.step]
         )
     return list(parts.values())

@@ -171,9 +171,13 @@ class Router:
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         # The keys of an update may have moved to different coordinators since the sender chose this node.
         is_chosen = pipeline.is_sent and job.need < _COORDINATOR
-        is_whole = len(together) < 2 or (command.has_independent_keys and replication.is_one_part(bucket))
+        is_whole = len(together) < 2 or (
+            command.has_independent_keys and replication.is_one_subcommand_group(bucket)
+        )
         if not is_whole and (replication.is_linearizable or not is_chosen):
-            group_of = replication.part_group if command.has_independent_keys else replication.step_group
+            group_of = (
+                replication.subcommand_group if command.has_independent_keys else replication.update_group
+            )
             group = group_of(bucket, key)
             for other in together:
                 if other != key and group_of(bucket, other) != group:
@@ -188,7 +192,11 @@ class Router:
                     bucket, key, job.keys if reads_others else (), job.options
                 )
         need = job.need
-        if need == _REPLICA and len(together) > 1 and not (is_chosen or replication.is_one_group(bucket)):
+        if (
+            need == _REPLICA
+            and len(together) > 1
+            and not (is_chosen or replication.is_one_commit_group(bucket))
+        ):
             # Only their common coordinator is sure to hold all of the keys.
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)

@@ -58,8 +58,8 @@ def _mark_of(call: Call, record: Record) -> str:
         # Loading the collection fetches the elements that other nodes have written. Also, only a cached
         # collection can show that a write has left a member unchanged.
         with suppress(LimitReached):
-            transaction.members(record, record.kind)
-    return call.replication.mark(record)
+            transaction.whole_collection(record, record.kind)
+    return call.replication.watch_mark(record)
 
 
 def mark(call: Call) -> Reply:
@@ -71,7 +71,9 @@ async def _fetch_mark(call: Call, address: Address) -> str:
     """The mark of a key at its coordinator."""
     services, session = call.server.node, _session_for(call, address)
     bucket = services.buckets.get(address[0])
-    remote_mark = await services.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
+    remote_mark = await services.replication_of(address[0]).remote_watch_mark(
+        bucket, address[1], call.options
+    )
     if remote_mark is not None:
         return remote_mark
     job = job_of(session, MARK, [b"SADIK.MARK", address[1]])

@@ -29,7 +29,7 @@ cdef class CacheEntry:
     @cython.locals(known=PeerProgress)
     cdef PeerProgress progress_of(self, node)
     @cython.locals(known=PeerProgress)
-    cpdef note(self, node, uint64_t incarnation, uint64_t mark, uint64_t unshared)
+    cpdef note_progress(self, node, uint64_t incarnation, uint64_t mark, uint64_t unshared=*)
 
 
 @cython.final

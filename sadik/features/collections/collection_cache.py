@@ -123,7 +123,7 @@ class CacheEntry:
             known = self.known = PeerProgress(node, self.known)
         return known
 
-    def note(self, node: NodeId, incarnation: int, mark: int, unshared: int) -> None:
+    def note_progress(self, node: NodeId, incarnation: int, mark: int, unshared: int = 0) -> None:
         """Record the last change of a peer's copy that this node has."""
         known = self.progress_of(node)
         known.incarnation, known.mark, known.unshared = incarnation, mark, unshared

@@ -31,11 +31,11 @@ cdef class OtherReplicas:
 
 @cython.final
 cdef class CollectionComparison:
-    cdef object reference, fingerprint, record, done, fail
+    cdef object reference, fingerprint, record, done, fail, outcome
     cdef bytes digest
     cdef CacheEntry cached
     cdef Py_ssize_t need, outstanding
-    cdef bint is_same, is_finished, has_miss
+    cdef bint is_finished, has_miss
     cdef tuple nodes
 
 

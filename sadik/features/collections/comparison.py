@@ -24,7 +24,7 @@ from sadik.comms.transport import Frame, Identity
 from sadik.env.clock import monotonic_ns, wall_ms
 from sadik.errors import LimitReached, ProtocolError, StorageError
 from sadik.features.collections.collection_cache import CacheEntry, CollectionCache
-from sadik.features.collections.remote_copies import CollectionRef
+from sadik.features.collections.remote_copies import UNCHANGED, CollectionRef, ReadOutcome
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
@@ -56,7 +56,7 @@ _NO_DELTA, _SAME, _DELTA = range(3)
 ``_DELTA`` comes with all elements that the requester does not know yet.
 """
 
-Done = Callable[[CollectionRef, bool], None]
+Done = Callable[[CollectionRef, ReadOutcome], None]
 Replicas = tuple[int, tuple[NodeId, ...]]
 """The number of responses needed from other nodes, and the other live primaries if this node is one."""
 
@@ -139,7 +139,7 @@ class CollectionComparison:
     without counting. ``fingerprint`` and ``record`` are this node's fingerprints at the start.
 
     Args:
-        done: Gets True if those replicas had the same elements, and False if they sent newer ones.
+        done: Gets ``UNCHANGED``, or ``REPAIRED`` if those replicas have sent newer elements.
         fail: Called instead if too few responses count, or the collection was evicted from the cache.
     """
 
@@ -161,7 +161,7 @@ class CollectionComparison:
             self.cached.collection.fingerprint,
             self.cached.collection.record_print,
         )
-        self.is_same = True
+        self.outcome: ReadOutcome = UNCHANGED
         self.is_finished = self.has_miss = False
         self.done, self.fail = done, fail
 
@@ -211,7 +211,7 @@ class CollectionComparer:
             covered.add(key_record.digest)
             # This node's own copy is a quorum, as with R=1.
             if need <= 0:
-                done(reference, True)
+                done(reference, UNCHANGED)
                 continue
             # The request needs the fingerprint of the key's stored record, which is 0 until that is set.
             if key_record.base and not cached.collection.record_print:
@@ -272,7 +272,7 @@ class CollectionComparer:
         ):
             comparison.is_finished = True
             if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:
-                comparison.done(comparison.reference, comparison.is_same)
+                comparison.done(comparison.reference, comparison.outcome)
             else:
                 comparison.fail(comparison.reference)
 
@@ -336,7 +336,7 @@ class CollectionComparer:
                     collection.key, key, name, collection.hasher
                 ):
                     raise ProtocolError("a delta contains an element of another collection")
-            asked.is_same = False
+            asked.outcome = ReadOutcome.REPAIRED
             # A status above KNOWN means that the element was rejected, so this node still lacks it.
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
@@ -345,7 +345,7 @@ class CollectionComparer:
             unshared = asked.fingerprint
         # The same unexplained difference twice is not a write in flight. The comparison by parts repairs it.
         is_repeated = unshared != 0 and asked.cached.progress_of(node).unshared == unshared
-        asked.cached.note(node, answer.incarnation, answer.mark, unshared)
+        asked.cached.note_progress(node, answer.incarnation, answer.mark, unshared)
         return not is_repeated or self._is_near_expiry(asked.cached)
 
     def _is_near_expiry(self, cached: CacheEntry) -> bool:

@@ -41,7 +41,7 @@ from sadik.errors import (
 )
 from sadik.features.collections.collection_cache import CollectionCache
 from sadik.features.collections.comparison import CollectionComparer, is_element
-from sadik.features.collections.remote_copies import CLOCKS, CollectionRef
+from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, ReadOutcome
 from sadik.features.collections.replica_clocks import ReplicaClocks
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
@@ -128,13 +128,8 @@ class LocalCopy(NamedTuple):
     extra_sets: dict[bytes, tuple[bytes, bytes]]
 
 
-Compared = Callable[[CollectionRef, bool | LocalCopy | SadikError | None], None]
-"""A callback that gets the result of a collection's quorum read.
-
-True means that nothing has changed, and False that this node has merged newer data. A ``LocalCopy`` is the
-result of a comparison by parts, and may have elements that are not in the node's own data. None means that a
-replica knows a later clear timestamp.
-"""
+Compared = Callable[[CollectionRef, ReadOutcome | LocalCopy | SadikError], None]
+"""Gets the result of a collection's quorum read. A comparison by parts gives a ``LocalCopy``."""
 
 
 class CollectionReader(Feature):
@@ -217,10 +212,15 @@ class CollectionReader(Feature):
         """Send the requests that ask only for the replicas' clocks, and return the remaining ones."""
         replicas = self.replicas(self._batches.routes, bucket, quorum_sizes)
         timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
-        for reference in [candidate for candidate in wanted if candidate[1] == CLOCKS]:
-            # The result False makes the commands run again, and take their timestamps from the new clock.
-            self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
-        return {reference: owner for reference, owner in wanted.items() if reference[1] != CLOCKS}
+        remaining = {}
+        for reference, key_record in wanted.items():
+            key_digest, kind, _ = reference
+            if kind == CLOCKS:
+                on_read = partial(done, reference, ReadOutcome.CLOCKS_READ)
+                self._clocks.learn(replicas.of(key_digest), timeout_ms, on_read)
+            else:
+                remaining[reference] = key_record
+        return remaining
 
     async def _by_parts(
         self,
@@ -231,12 +231,11 @@ class CollectionReader(Feature):
         done: Compared,
     ) -> None:
         """Run the comparison by parts for one collection, and pass its result or error to ``done``."""
-        result: LocalCopy | SadikError | None
+        _, kind, cleared_at = reference
+        result: ReadOutcome | LocalCopy | SadikError
         try:
             async with self._comparison_slots:
-                result = await self._quorum_read(
-                    hashed_key, reference[1], reference[2], quorum_sizes, deadline_ns
-                )
+                result = await self._quorum_read(hashed_key, kind, cleared_at, quorum_sizes, deadline_ns)
         except SadikError as failure:
             result = failure
         except Exception:
@@ -301,8 +300,8 @@ class CollectionReader(Feature):
 
     async def _quorum_read(
         self, hashed_key: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
-    ) -> LocalCopy | None:
-        """Read a collection from R replicas; None if one of them has a later clear timestamp."""
+    ) -> LocalCopy | ReadOutcome:
+        """Read a collection from R replicas. Returns this node's merged copy, or ``CLEARED_LATER``."""
         view, properties = self._batches.view, hashed_key.bucket.properties
         targets = view.targets(properties.n, hashed_key.bucket.name)
         partition, by_site = (
@@ -329,7 +328,7 @@ class CollectionReader(Feature):
             }
             lacks_primary = bool(reachable) and not (received and view.me in reachable)
             if not await self._wait_for_quorum(asked, primaries, need, received, lacks_primary):
-                return None
+                return ReadOutcome.CLEARED_LATER
         return local
 
     async def _wait_for_quorum(
@@ -396,7 +395,7 @@ class CollectionReader(Feature):
         # The next read can ask this replica for a delta. The mark comes from its first reply, so the delta
         # will include all that it has stored during the exchange.
         if cached is not None and cached.collection is collection and reply.incarnation:
-            cached.note(node, reply.incarnation, reply.mark, 0)
+            cached.note_progress(node, reply.incarnation, reply.mark)
         return True
 
     async def _exchange_parts(

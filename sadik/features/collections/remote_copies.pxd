@@ -3,7 +3,7 @@ cimport cython
 
 @cython.final
 cdef class SentFingerprints:
-    cdef readonly object node, layout
+    cdef readonly object node, routes_tag
     cdef readonly dict by_digest
 
 

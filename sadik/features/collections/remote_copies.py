@@ -1,7 +1,7 @@
 """The data that a transaction has fetched from other nodes, and the exceptions for missing data.
 
 A bucket's ``Replication.ask`` fills ``RemoteCopies``, and the next run of the commands reads from it
-(``features/transactions/transaction.py``).
+(``features/transactions/reads.py``).
 
 This module is compiled (``remote_copies.pxd``).
 """
@@ -9,6 +9,7 @@ This module is compiled (``remote_copies.pxd``).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Final
 
 from sadik.comms.messages import Packed, Unsigned
@@ -18,9 +19,29 @@ from sadik.kernels import collection_index as kernel
 from sadik.node.data.items import Digest, HashedKey
 
 CollectionRef = tuple[bytes, int, int]
-"""Identifies a collection by its key's digest, its kind, and its clear timestamp."""
+"""Identifies a collection by its key's digest, its kind, and its clear timestamp.
+
+It is a plain tuple, because a NamedTuple would slow down every read of a collection.
+"""
 CLOCKS: Final = -1
 """A pseudo-kind in a ``CollectionRef``, which asks only for the replicas' clocks (``replica_clocks.py``)."""
+
+
+class ReadOutcome(Enum):
+    """The outcomes of a collection's quorum read that need no further data (``quorum_reads.py``)."""
+
+    UNCHANGED = auto()
+    """The replicas have the same record of the key, and no element that this node lacked."""
+    REPAIRED = auto()
+    """They have the same record of the key, and this node has stored the newer elements that they sent."""
+    CLEARED_LATER = auto()
+    """A replica knows a later clear timestamp, so nothing is confirmed."""
+    CLOCKS_READ = auto()
+    """The read asked only for ``CLOCKS``, and this node's clock has advanced to the replicas' clocks."""
+
+
+UNCHANGED: Final = ReadOutcome.UNCHANGED
+"""The usual outcome. A module constant is faster to look up than a member of an enum."""
 
 
 class Unread(Exception):
@@ -45,15 +66,15 @@ class KeyFingerprint(Packed, array_like=True, frozen=True, gc=False):
     """One replica's fingerprints of a key.
 
     Attributes:
-        record: The fingerprint of the key's version set.
-        kind, elements: The kind and fingerprint of the key's collection; 0 unless that is in memory.
+        record_fingerprint: The fingerprint of the key's version set.
+        kind, elements_fingerprint: Those of the key's collection; 0 unless that is in memory.
         incarnation, mark: The incarnation and sequence number of the cached collection (``CacheEntry``).
     """
 
     digest: Digest
-    record: Unsigned
+    record_fingerprint: Unsigned
     kind: Unsigned = 0
-    elements: Unsigned = 0
+    elements_fingerprint: Unsigned = 0
     incarnation: Unsigned = 0
     mark: Unsigned = 0
 
@@ -62,11 +83,11 @@ class SentFingerprints:
     """The fingerprints that have come with forwarded commands (``features/transactions/fingerprints.py``).
 
     Attributes:
-        layout: ``Routes.tag`` of the view in which the sender read its copies, as a replica of the keys.
+        routes_tag: ``Routes.tag`` of the view in which the sender read its copies, as a replica of the keys.
     """
 
-    def __init__(self, node: NodeId, layout: int, fingerprints: Sequence[KeyFingerprint]) -> None:
-        self.node, self.layout = node, layout
+    def __init__(self, node: NodeId, routes_tag: int, fingerprints: Sequence[KeyFingerprint]) -> None:
+        self.node, self.routes_tag = node, routes_tag
         self.by_digest: dict[bytes, KeyFingerprint] = {
             fingerprint.digest: fingerprint for fingerprint in fingerprints
         }

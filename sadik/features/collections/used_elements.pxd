@@ -14,11 +14,14 @@ cdef class UsedElements:
     cdef public list records
     cdef public dict unapplied
     cdef public CollectionIndex visible, seen
-    cdef public object exists, was_guarded
-    cdef public bint is_shared, is_ended, is_compared
-    cdef public Record witness
-    cdef public Py_ssize_t read_in
+    cdef public object reported_exists, was_guarded
+    cdef public bint is_shared, is_ended, is_confirmed_or_listed
+    cdef public Record live_element
+    cdef public Py_ssize_t read_in_step
     cdef uint64_t seen_fingerprint
 
     cdef add(self, Record record)
     cpdef note_change(self, Record record)
+
+
+cpdef int kind_of(Record record) except -1

@@ -97,14 +97,14 @@ class StrongReplication(Feature):
 
     # Routes.
 
-    def state(self, bucket: Bucket) -> object:
+    def routing_token(self, bucket: Bucket) -> object:
         return self._buckets[bucket.name].routes(), bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return False
 
     def route(
-        self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
+        self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_forwarded: bool
     ) -> NodeId | None:
         """Return the partition's leader, unless this node leads or may serve a stale read (R=1)."""
         strong_bucket, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
@@ -114,7 +114,7 @@ class StrongReplication(Feature):
         ):
             return None
         # A node that forwarded the command may not have known the leader, so route it again.
-        route = strong_bucket.routes(is_forwarded=is_sent)[partition]
+        route = strong_bucket.routes(is_forwarded=is_forwarded)[partition]
         if route is None:
             raise no_leader(strong_bucket, partition)
         return None if isinstance(route, Term) else route
@@ -122,22 +122,22 @@ class StrongReplication(Feature):
     def _partition_of(self, bucket: Bucket, key: bytes) -> int:
         return self._buckets[bucket.name].hard_state.partition_of(digest_in_bucket(bucket, key))
 
-    def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
+    def update_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return self._partition_of(bucket, key)
 
-    def is_one_group(self, bucket: Bucket) -> bool:
+    def is_one_commit_group(self, bucket: Bucket) -> bool:
         return False
 
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return self._partition_of(bucket, key)
 
-    def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
+    def subcommand_group(self, bucket: Bucket, key: bytes) -> Hashable:
         """Return the partition's route, or the partition itself while it has no leader."""
         partition = self._partition_of(bucket, key)
         route = self._buckets[bucket.name].routes()[partition]
         return partition if route is None else (route,)
 
-    def is_one_part(self, bucket: Bucket) -> bool:
+    def is_one_subcommand_group(self, bucket: Bucket) -> bool:
         return self._buckets[bucket.name].has_single_route()
 
     def options_of_write(
@@ -207,7 +207,7 @@ class StrongReplication(Feature):
             record.base = self._store.engine.get(record.digest) or b""
             record.begin_with(record.base)
 
-    def mark(self, record: Record) -> str:
+    def watch_mark(self, record: Record) -> str:
         """Return the WATCH token of a key. Only a leader has marks, so a copy gives a constant."""
         return repr(
             self._local.marks.of(record.digest, record.dot_source)
@@ -215,7 +215,7 @@ class StrongReplication(Feature):
             else 0
         )
 
-    async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
+    async def remote_watch_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
         request = Mark(bucket.name, self._partition_of(bucket, key), 0, key)
         return repr((await self._records.ask(request, self._records.deadline_ns(options))).number)
 
@@ -226,7 +226,9 @@ class StrongReplication(Feature):
     ) -> list[KeyFingerprint]:
         return []
 
-    def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
+    def apply_fingerprints(
+        self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints
+    ) -> None:
         """Do nothing, because a follower's fingerprints prove nothing in a strongly consistent bucket."""
 
     def ask(
@@ -417,4 +419,4 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
         record.now_ms = record.owner.now_ms
     elif metadata := copies.leader_metadata.get(record.digest):
         record.now_ms, exists = metadata
-        transaction.trust(record, exists)
+        transaction.accept_report(record, exists)

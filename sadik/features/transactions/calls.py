@@ -46,8 +46,8 @@ class CallOrigin(Packed, array_like=True, frozen=True):
 
     Attributes:
         client: The id of a connection that wants no invalidations for its own writes, or 0.
-        event: Empty if the commands are subcommands of another command. They then emit no keyspace events,
-            and count as neither hits nor misses.
+        event: Either None or empty. It is empty for internal commands, and for subcommands whose parent
+            reports for them. They then emit no keyspace events, and count as neither hits nor misses.
     """
 
     client: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -92,7 +92,7 @@ class CallsRequest(Packed, array_like=True, frozen=True):
 
 
 class WriteRequest(Write, frozen=True):
-    """A write from HTTP, which may have a condition."""
+    """A forwarded write from HTTP, which may have a condition. It is not sent in a CALLS message."""
 
     condition: Condition | None = None
 
@@ -166,7 +166,8 @@ class CommandForwarder:
 
     def _attempt(self, message: _CallsMessage, deadline_ns: int) -> None:
         """Encode a message for the current layout, and send it with the time that it has left."""
-        left_ms = max(-((monotonic_ns(self._clock) - deadline_ns) // 1_000_000), 1)
+        left_ns = deadline_ns - monotonic_ns(self._clock)
+        left_ms = max((left_ns + 999_999) // 1_000_000, 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
             request = message.payload(self._batches.layout_mark)
@@ -178,7 +179,8 @@ class CommandForwarder:
     def _on_answer(self, message: _CallsMessage, deadline_ns: int, outcome: bytes | Exception) -> None:
         """Complete a message. A misrouted one is retried after a tick, if its deadline allows.
 
-        ``Misrouted`` means that no command has run, so the retry is safe. Any other failure is passed on.
+        ``Misrouted`` means that no command has run, so the retry is safe. It goes to the same node, because
+        the two nodes' views usually agree again within a tick. Any other failure is passed on.
         """
         if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
@@ -221,4 +223,7 @@ class CallService:
         is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._resume_guard.is_stale(
             peer
         )
-        (self.return_calls if is_stale else self.run_calls)(request.clients, sent, answer)
+        if is_stale:
+            self.return_calls(request.clients, sent, answer)
+        else:
+            self.run_calls(request.clients, sent, answer)

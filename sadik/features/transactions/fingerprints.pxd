@@ -18,9 +18,11 @@ from sadik.features.collections.comparison cimport OtherReplicas
 cpdef list fingerprints_of(
     BatchStore store, CollectionCache cache, Bucket bucket, list keys, OtherReplicas replicas, node
 )
-@cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unconfirmed=list)
+@cython.locals(
+    copies=RemoteCopies, record=Record, key_record=Record, cached=CacheEntry, reference=tuple, unconfirmed=list
+)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentFingerprints sent)
-cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes key_digest, tuple summary)
+cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes key_digest, kind, cleared_at)
 @cython.locals(key_record=Record)
 cdef bint _is_of_new_key(Record record, OtherReplicas replicas, SentFingerprints sent) except -1
 cdef bint _has_same(Record record, OtherReplicas replicas, SentFingerprints sent) except -1

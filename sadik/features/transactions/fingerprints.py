@@ -5,6 +5,10 @@ has begun, so their fingerprints are as good as its response to a read request. 
 no other response if its own copies match. ``quorum.py`` calls ``fingerprints_of`` on the sender, and
 ``confirm`` on the coordinator.
 
+A ``Record`` has three version sets. ``base`` is what this node's engine held. ``first`` adds the sets that
+other nodes have sent, and this node's hints. ``stored`` adds the transaction's changes. An element's
+``owner`` is the record of its key.
+
 This module is compiled (``fingerprints.pxd``).
 """
 
@@ -42,8 +46,9 @@ def fingerprints_of(
     While cold reads are deferred, keys that are not in the page cache are left out. So are unreadable keys,
     and those beyond the read limit. The coordinator then does an ordinary quorum read for them.
     """
+    fingerprints = []
     get, bytes_left = store.engine.get, store.read_bytes_max
-    bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
+    bucket_name, rule, hasher = bucket.name, bucket.rule, bucket.hasher
     flushed_at, now_ms = bucket.flushed_at, wall_ms(store.clock)
     for key in keys:
         name = digest.address_name(bucket_name, key)
@@ -57,14 +62,17 @@ def fingerprints_of(
         except CorruptRecord:
             store.check_losses()
             continue
-        record, cached = versions.fingerprint(key_digest, stored), cache.get(key_digest)
+        record_fingerprint = versions.fingerprint(key_digest, stored)
+        cached = cache.get(key_digest)
         if cached is not None:
             cached.is_used = True
         elif stored:
-            cached = _read_if_short(cache, name, key_digest, typed.glance(stored, flushed_at, now_ms, False))
+            kind, _, cleared_at, _, _, _, _ = typed.glance(stored, flushed_at, now_ms, element=False)
+            if kind in _ORDERED:
+                cached = _read_if_short(cache, name, key_digest, kind, cleared_at)
         # The cache finds collections by the first half of the digest, which two keys may share.
         if cached is None or cached.collection.key != name:
-            fingerprints.append(KeyFingerprint(key_digest, record))
+            fingerprints.append(KeyFingerprint(key_digest, record_fingerprint))
         else:
             collection = cached.collection
             # The fingerprint must not include expired fields, which the coordinator's copy leaves out.
@@ -72,7 +80,7 @@ def fingerprints_of(
             fingerprints.append(
                 KeyFingerprint(
                     key_digest,
-                    record,
+                    record_fingerprint,
                     collection.kind,
                     collection.fingerprint,
                     cached.incarnation,
@@ -86,16 +94,11 @@ def fingerprints_of(
 
 
 def _read_if_short(
-    cache: CollectionCache, name: bytes, key_digest: bytes, summary: tuple[int, ...]
+    cache: CollectionCache, name: bytes, key_digest: bytes, kind: int, cleared_at: int
 ) -> CacheEntry | None:
-    """Load a short ordered collection into the cache, as the coordinator's request would do anyway.
-
-    ``summary`` is the result of ``typed.glance`` for the key, with the kind at 0 and ``cleared_at`` at 2.
-    """
-    if summary[0] not in _ORDERED:
-        return None
+    """Load a collection into the cache if it is short, as the coordinator's quorum read would do anyway."""
     try:
-        cache.read_small(name, key_digest, summary[0], summary[2], True)
+        cache.read_small(name, key_digest, kind, cleared_at, first_page_only=True)
     except (ColdRead, LimitReached):
         return None
     return cache.get(key_digest)
@@ -103,38 +106,42 @@ def _read_if_short(
 
 def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerprints) -> None:
     """Mark the records and collections of a run as confirmed if the sender has the same fingerprints."""
-    copies, unconfirmed = transaction.copies, []
+    copies = transaction.copies
+    unconfirmed = []
     for record in transaction.unconfirmed_records:
         if _has_same(record, replicas, sent) or _is_of_new_key(record, replicas, sent):
             copies.confirmed_records.add(record.digest)
         else:
             unconfirmed.append(record)
     transaction.unconfirmed_records = unconfirmed
-    for reference, record in list(transaction.unconfirmed_collections.items()):
-        remote, cached = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
-        if remote is None or cached is None or remote.kind != reference[1]:
+    for reference, key_record in list(transaction.unconfirmed_collections.items()):
+        key_digest, kind, _ = reference
+        remote, cached = sent.by_digest.get(key_digest), transaction.cache.get(key_digest)
+        if remote is None or cached is None or remote.kind != kind:
             continue
+        has_same_elements = remote.elements_fingerprint == cached.collection.fingerprint
         # The keys' records must match too, because they hold the clear timestamp and the expiry.
-        if remote.elements == cached.collection.fingerprint and _has_same(record, replicas, sent):
-            # This node has all the sender's changes up to its mark, so later deltas can start there.
-            cached.note(sent.node, remote.incarnation, remote.mark, 0)
+        if has_same_elements and _has_same(key_record, replicas, sent):
+            # This node has all of the sender's changes up to ``mark``, a sequence number in the sender's
+            # cache. So a later quorum read need ask it only for newer ones (``collections/comparison.py``).
+            cached.note_progress(sent.node, remote.incarnation, remote.mark)
             copies.confirmed_collections.add(reference)
             del transaction.unconfirmed_collections[reference]
 
 
 def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
-    """Whether a record is an element of a key that a quorum has no record of, and so cannot exist."""
+    """Return True for an element of a key that a quorum has no record of. Such an element cannot exist."""
     key_record = record.owner
-    # ``first`` is a record's version set before the run's changes, and is empty if it was absent.
+    # Test ``first``, so that a version which an earlier run has fetched also counts against the shortcut.
     if key_record is None or key_record.first or record.first or not record.readable:
         return False
     return _has_same(key_record, replicas, sent)
 
 
 def _has_same(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
-    """Whether the sender has the same version set, and completes a read quorum with this node."""
+    """Return True if the sender has the same version set, and completes a read quorum with this node."""
     remote = sent.by_digest.get(record.digest)
     if remote is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
         return False
-    # ``base`` is the version set in this node's engine, without the changes of the run.
-    return remote.record == versions.fingerprint(record.digest, record.base)
+    # Compare ``base``, because the quorum consists of the two nodes' own replicas.
+    return remote.record_fingerprint == versions.fingerprint(record.digest, record.base)

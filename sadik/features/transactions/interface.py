@@ -8,7 +8,17 @@ writes. ``quorum.py`` implements them for eventually consistent buckets, and
 A *run* is one attempt to execute some commands in a ``Transaction``. A command's *need* is one of the
 constants below, and says on which node the command must run.
 
-The ``*_group`` methods tell callers which keys can be handled together. They return opaque values to compare.
+Three methods tell callers which keys belong together. Each returns an opaque value, which is equal for those:
+
+    method            eventually consistent    strongly consistent    keys whose values differ
+    ----------------  -----------------------  ---------------------  ----------------------------------
+    update_group      the key's coordinator    the partition          cannot share the transaction of an
+                                                                      update such as RENAME
+    commit_group      the partition, unless    the partition          cannot be written in one commit of
+                      all keys have the same                          a script or an EXEC
+                      replicas
+    subcommand_group  the key's coordinator    the partition's route  go into different subcommands when
+                                               to its leader          a command such as DEL is split
 """
 
 from __future__ import annotations
@@ -24,19 +34,26 @@ from sadik.node.coordinator.updates import Failures
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import RequestOptions
 
-# The needs of commands, from the weakest to the strongest.
+# The needs of commands. Callers compare them: from ``ANY_NODE`` on, each allows fewer nodes than the one
+# before, and those from ``COORDINATOR`` on are updates. They are plain integers for the compiled modules.
 THIS_NODE: Final = 0
-"""The command runs on this node, and fetches copies of other nodes' records."""
+"""The command is not routed at all. It runs here, and fetches copies of other nodes' records."""
 ANY_NODE: Final = 1
 """The command reads single records, which any node can ask R replicas for."""
 REPLICA: Final = 2
 """The command reads a whole collection, or writes without the old value."""
 LIST_READER: Final = 3
-"""The command may read a list. It runs at the list's coordinator, unless that may be remote or R is 1."""
+"""The command may read a list. It runs at the list's coordinator, which has the latest pushes and pops.
+
+If R is 1, or the coordinator may be in another site, it counts as ``REPLICA``.
+"""
 COORDINATOR: Final = 4
-"""The command is an update: its write depends on the old value."""
+"""The command is an update: its write depends on the old value.
+
+It runs at the key's coordinator, or on any replica if the bucket has ``updates=anywhere``.
+"""
 ONE_NODE: Final = 5
-"""The command pops elements, so it needs a single node even if the bucket allows updates anywhere."""
+"""The command pops elements, so it runs at the key's coordinator even with ``updates=anywhere``."""
 
 
 class CommitOutcome(NamedTuple):
@@ -44,7 +61,8 @@ class CommitOutcome(NamedTuple):
 
     Attributes:
         of_writes: The keys whose writes too few replicas have acknowledged.
-        of_reads: The keys whose reads must fail as well.
+        of_reads: The keys whose reads must fail as well. Only strongly consistent buckets have these: a
+            leader that gets no majority may have been deposed, and so may have read stale data.
     """
 
     of_writes: Failures
@@ -58,49 +76,53 @@ class Replication(Protocol):
     """The replication protocol that transactions use in one kind of bucket.
 
     Attributes:
-        is_linearizable: No element may be handed out twice, and no transaction may be only partly isolated.
-            In such a bucket WATCH uses no guards, a script sees only one partition, and a write may be
-            conditional.
+        is_linearizable: True for strongly consistent buckets. Callers then avoid all that is not atomic:
+            WATCH uses no guards, and a script sees only one partition.
     """
 
     is_linearizable: bool
 
-    def state(self, bucket: Bucket) -> object:
+    def routing_token(self, bucket: Bucket) -> object:
         """A value that changes whenever some route of a bucket may have changed."""
 
     def is_local(self, bucket: Bucket) -> bool:
-        """Whether all commands run on this node."""
+        """Return True if all commands run on this node."""
 
     def route(
-        self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
+        self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_forwarded: bool
     ) -> NodeId | None:
         """Return the node that must run a command on a key; None for this node.
 
         Args:
-            is_sent: Another node has forwarded the command to this one.
+            is_forwarded: Another node has forwarded the command to this one.
         Raises:
             Misrouted: No node can run the command now, but one may soon.
         """
 
-    def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        """Return a value that is equal for keys whose updates are serialized on one node."""
-
-    def is_one_group(self, bucket: Bucket) -> bool:
-        """Whether all keys of a bucket can change in one commit."""
+    def update_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """A value that is equal for keys whose updates are serialized on one node."""
 
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         """A value that is equal for keys that can change in one commit."""
 
-    def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        """A value that is equal for keys that one node, or one term of this node, writes in one order."""
+    def is_one_commit_group(self, bucket: Bucket) -> bool:
+        """True only if all keys of a bucket have the same ``commit_group``."""
 
-    def is_one_part(self, bucket: Bucket) -> bool:
-        """True only if all keys of a bucket have the same ``part_group``."""
+    def subcommand_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """A value that is equal for keys that can share a subcommand, because they take the same route."""
+
+    def is_one_subcommand_group(self, bucket: Bucket) -> bool:
+        """True only if all keys of a bucket have the same ``subcommand_group``."""
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
-        """Return the options for a command that writes ``key`` and reads ``others`` (None if unknown)."""
+        """Return the options for a command that writes ``key`` and reads ``others`` (None if unknown).
+
+        An eventually consistent bucket returns ``options``. A strongly consistent one drops R=1, so that the
+        write depends on no stale read. If ``others`` may lie in other partitions, it also names the partition
+        of ``key``, so that the transaction opens the others read-only.
+        """
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
         """Open the transaction of one run. ``copies`` has the data that earlier runs have fetched."""
@@ -110,7 +132,9 @@ class Replication(Protocol):
     ) -> list[KeyFingerprint]:
         """Return the fingerprints to piggyback on commands that are forwarded to ``node``."""
 
-    def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
+    def apply_fingerprints(
+        self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints
+    ) -> None:
         """Skip the remote reads of a run that the piggybacked fingerprints already answer."""
 
     def ask(
@@ -147,8 +171,8 @@ class Replication(Protocol):
             called.
         """
 
-    def mark(self, record: Record) -> str:
+    def watch_mark(self, record: Record) -> str:
         """Return the token that WATCH compares, which changes whenever the key really changes."""
 
-    async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
-        """Return the key's ``mark`` at its leader; None if the caller must fetch it with a command."""
+    async def remote_watch_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
+        """Return the key's ``watch_mark`` at its leader; None if the caller must fetch it with a command."""

@@ -2,7 +2,7 @@ cimport cython
 
 from sadik.kernels.native cimport digest
 
-cdef Py_ssize_t _SKIPPED_MAX, _ERROR
+cdef Py_ssize_t _SEARCHED_MAX, _ERROR
 
 
 @cython.final

@@ -16,13 +16,15 @@ from sadik.storage.engine import ERROR, Engine
 
 _BYTES_MAX: Final = 32 * 1024
 """Longer values gain nothing from a batch, and the transaction may end before it needs them."""
-_SKIPPED_MAX: Final = 16
-"""``find`` skips at most this many keys. Keys that are already open are never looked up here."""
+_SEARCHED_MAX: Final = 15
+"""``find`` looks at this many keys. Keys that are already open are never looked up here."""
 _ERROR: Final = ERROR
 
 
 class KeysAhead:
     """Some keys of a bucket in the order of their use, with their stored version sets.
+
+    The sets are a snapshot. The transaction stops using them once this node has written anything.
 
     Attributes:
         digests: The digests of the keys, packed.
@@ -39,7 +41,7 @@ class KeysAhead:
 
     def find(self, key: bytes) -> bool:
         """Advance to a key, if that same object is among the next ones. The other methods describe it."""
-        for index in range(self._at + 1, min(len(self._keys), self._at + _SKIPPED_MAX)):
+        for index in range(self._at + 1, min(len(self._keys), self._at + 1 + _SEARCHED_MAX)):
             if self._keys[index] is key:
                 self._at = index
                 return True
@@ -61,7 +63,7 @@ class KeysAhead:
         return data[start:stop] if 0 <= start <= stop <= len(self._data) else None
 
     def _offset(self, number: int) -> int:
-        """An item of ``ReadBatch.offsets``, which is a little-endian int64."""
+        """An item of ``ReadBatch.offsets``, which is a little-endian int64 and never negative."""
         offset = 0
         for at in range(8 * number + 7, 8 * number - 1, -1):
             offset = offset << 8 | self._offsets[at]

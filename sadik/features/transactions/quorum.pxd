@@ -15,7 +15,7 @@ from sadik.features.transactions cimport fingerprints
 @cython.final
 cdef class BucketQuorums:
     cdef object name, properties, routes, n, quorum_sizes, replicas
-    cdef bint is_alone, is_one_group, holds_all
+    cdef bint is_alone, is_one_commit_group, holds_all
 
 
 @cython.final
@@ -28,11 +28,11 @@ cdef class PendingReads:
 
     @cython.locals(copies=RemoteCopies)
     cpdef take_collection(self, tuple reference, result)
-    cpdef count(self)
+    cpdef count_response(self)
 
 
 cdef class QuorumReplication:
-    cdef readonly object route, step_group, part_group
+    cdef readonly object route, update_group, subcommand_group
     cdef BatchCoordinator _batches
     cdef Updates _updates
     cdef BucketQuorums _last_quorums
@@ -45,16 +45,17 @@ cdef class QuorumReplication:
     cdef BucketQuorums _quorums_of(self, Bucket bucket)
     @cython.locals(quorums=BucketQuorums, transaction=Transaction)
     cpdef begin(self, bucket, options, copies)
+    cdef bint _is_takeover_unsettled(self) except -1
     cdef _other_replicas(self, bucket, options)
     @cython.locals(quorums=BucketQuorums)
     cdef _sizes_for(self, bucket, options)
     @cython.locals(pending=PendingReads)
     cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
-    cpdef state(self, Bucket bucket)
+    cpdef routing_token(self, Bucket bucket)
     @cython.locals(batch=Batch)
-    cpdef _take_records(self, PendingReads pending, deadline_ns, PendingBatch pending_batch, remote_sets)
-    cpdef confirm(self, Transaction transaction, options, SentFingerprints sent)
+    cpdef _take_records(self, PendingReads pending, deadline_ns, PendingBatch answered, newer_sets)
+    cpdef apply_fingerprints(self, Transaction transaction, options, SentFingerprints sent)
 
 
 @cython.locals(record=Record)

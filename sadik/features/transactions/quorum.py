@@ -8,6 +8,9 @@ one round trip.
 A record is *foreign* if this node is not one of its primaries. A ``CollectionRef`` is the tuple (key's
 digest, kind, clear timestamp). ``RemoteCopies`` keeps the responses for the next run of the same commands.
 
+The ``*_group`` methods tell callers which keys belong together. Keys with one coordinator share an update or
+a subcommand, and keys with the same replicas share a commit.
+
 This module is compiled (``quorum.pxd``).
 """
 
@@ -15,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
+from typing import Final
 
 from sadik.comms.peers import Peers
 from sadik.config import LimitsConfig
@@ -23,9 +27,10 @@ from sadik.features.collections.comparison import OtherReplicas
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.quorum_reads import CollectionReader, LocalCopy
 from sadik.features.collections.remote_copies import (
-    CLOCKS,
+    UNCHANGED,
     CollectionRef,
     KeyFingerprint,
+    ReadOutcome,
     RemoteCopies,
     SentFingerprints,
 )
@@ -51,27 +56,32 @@ from sadik.node.quorums.options import DEFAULT, RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.repair.hints.store import HintStore
 
+_ALL_KEYS: Final = -1
+"""The ``commit_group`` of a bucket that has only one. Otherwise the group is the partition."""
+
 
 class BucketQuorums:
     """The quorum parameters of a bucket, cached for one version of its properties and the routes.
 
     Attributes:
-        is_one_group: All nodes hold all keys, or all keys are in one partition.
+        is_one_commit_group: All nodes hold all keys, or all keys are in one partition.
         holds_all: This node holds all keys.
         quorum_sizes, replicas: The values for requests without options.
     """
 
     def __init__(self, bucket: Bucket, routes: Routes, collections: CollectionReader) -> None:
-        self.name, self.properties, self.routes, view = bucket.name, bucket.properties, routes, routes.view
+        self.name, self.properties, self.routes = bucket.name, bucket.properties, routes
+        view = routes.view
         targets = view.targets(bucket.properties.n, bucket.name)
         self.n, self.is_alone = targets.n, view.alone
-        self.is_one_group = view.alone or targets.everywhere
+        self.is_one_commit_group = view.alone or targets.everywhere
         # ``view.me`` is negative on a node that is not in the layout.
-        self.holds_all = self.is_one_group and view.me >= 0
+        self.holds_all = self.is_one_commit_group and view.me >= 0
         # All keys are in one partition, so any key, here the empty one, gives the replicas.
         if bucket.properties.together:
             replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
-            self.is_one_group, self.holds_all = True, view.me in replicas
+            self.is_one_commit_group = True
+            self.holds_all = view.me in replicas
         # ``widened`` raises R by one for each node that is being refilled, whose response may lack data.
         self.quorum_sizes = routes.widened(quorum_sizes_of(bucket.properties, DEFAULT, targets.n), targets.n)
         self.replicas = collections.replicas(routes, bucket, self.quorum_sizes)
@@ -106,28 +116,26 @@ class QuorumReplication:
         self._last_quorums: BucketQuorums | None = None
         routes = RouteCache(batches, routing)
         self.route = routes.route
-        self.step_group = self.part_group = routes.coordinator
+        self.update_group = self.subcommand_group = routes.coordinator
 
     # Routes.
 
-    def state(self, bucket: Bucket) -> object:
+    def routing_token(self, bucket: Bucket) -> object:
         return self._batches.routes, bucket.properties, bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return self._batches.is_alone
 
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        return (
-            -1
-            if self.is_one_group(bucket)
-            else self._batches.view.partition_of(digest_in_bucket(bucket, key))
-        )
+        if self.is_one_commit_group(bucket):
+            return _ALL_KEYS
+        return self._batches.view.partition_of(digest_in_bucket(bucket, key))
 
-    def is_one_part(self, bucket: Bucket) -> bool:
+    def is_one_subcommand_group(self, bucket: Bucket) -> bool:
         return self.is_local(bucket)
 
-    def is_one_group(self, bucket: Bucket) -> bool:
-        return self._quorums_of(bucket).is_one_group
+    def is_one_commit_group(self, bucket: Bucket) -> bool:
+        return self._quorums_of(bucket).is_one_commit_group
 
     def _quorums_of(self, bucket: Bucket) -> BucketQuorums:
         quorums, routes = self._last_quorums, self._batches.routes
@@ -149,17 +157,19 @@ class QuorumReplication:
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
         quorums = self._quorums_of(bucket)
+        needs_quorum = not quorums.is_alone
+        prepare = None if quorums.holds_all else self._prepare
         transaction = Transaction(
             self._store,
             self._local,
             bucket,
             copies,
-            not quorums.is_alone,
-            None if quorums.holds_all else self._prepare,
+            needs_quorum,
+            prepare,
             self.set_bytes_max,
             self._siblings_max,
         )
-        transaction.is_one_group = quorums.is_one_group
+        transaction.is_one_commit_group = quorums.is_one_commit_group
         return transaction
 
     def _prepare(self, transaction: Transaction, record: Record) -> None:
@@ -176,7 +186,7 @@ class QuorumReplication:
         if record.is_foreign:
             self._fallback.adopt(record)
 
-    def mark(self, record: Record) -> str:
+    def watch_mark(self, record: Record) -> str:
         """Return a key's WATCH token. A fallback sees no changes, so it describes the value instead."""
         if not record.is_foreign:
             return f"{self._local.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
@@ -194,7 +204,7 @@ class QuorumReplication:
             )
         )
 
-    async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
+    async def remote_watch_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
         return None
 
     # Quorum reads.
@@ -203,25 +213,32 @@ class QuorumReplication:
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
         """Return this replica's fingerprints of keys, where they can replace its response to a read."""
-        if self._batches.has_earlier or self._batches.touched.is_recording:
-            # An update from a key's previous coordinator may still be in flight.
+        if self._is_takeover_unsettled():
             return []
-        prints = fingerprints.fingerprints_of(
+        own = fingerprints.fingerprints_of(
             self._store, self._local.cache, bucket, keys, self._other_replicas(bucket, options), node
         )
         if self._hints.has_sets:
             # A response to a read includes this node's hints, but a fingerprint does not.
-            return [
-                fingerprint for fingerprint in prints if not self._hints.may_have_sets(fingerprint.digest)
-            ]
-        return prints
+            return [fingerprint for fingerprint in own if not self._hints.may_have_sets(fingerprint.digest)]
+        return own
 
-    def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
+    def _is_takeover_unsettled(self) -> bool:
+        """Return True while an update from a key's previous coordinator may still be in flight to this node.
+
+        That is so while keys are changing their coordinator (``has_earlier``), and while a peer has not
+        confirmed who is demoted (``is_recording``). A fingerprint taken now could miss that update.
+        """
+        return self._batches.has_earlier or self._batches.touched.is_recording
+
+    def apply_fingerprints(
+        self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints
+    ) -> None:
         """Accept the sender's fingerprints as a response, if it has the same view and no hint is involved."""
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
             return
-        # ``sent.layout`` is the sender's ``Routes.tag``, which is equal if both nodes have one takeover view.
-        if sent.layout == self._batches.tag:
+        # The tags are equal if both nodes agree on who is demoted.
+        if sent.routes_tag == self._batches.tag:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
@@ -245,11 +262,12 @@ class QuorumReplication:
         is_update: bool = False,
     ) -> None:
         """Start the quorum reads of a run's unconfirmed records and collections, in one frame per node."""
-        pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
+        pending = PendingReads(transaction, done)
+        overrides = None if options is DEFAULT else options
         if is_update and self._batches.touched.is_recording:
-            # A demoted coordinator may not know of its demotion yet. When it learns of it, it acknowledges
-            # only its updates of keys that no other primary has used meanwhile, so log these keys. The first
-            # 8 bytes of a digest identify the key, also for an element.
+            # A peer has not confirmed who is demoted, so it may still be coordinating these keys. When it
+            # learns of its demotion, it acknowledges only its updates of keys that no other primary has used
+            # meanwhile, so log them. The first 8 bytes of a digest identify the key, also for an element.
             asked = [*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()]
             self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
         self._peers.hold()
@@ -266,53 +284,58 @@ class QuorumReplication:
                     pending.take_collection,
                 )
                 # The comparison of a collection also checks its key's record, which then needs no read of its
-                # own. But if the records differ, the comparison by parts takes over, and that confirms only
-                # the elements. So later rounds read the records too.
+                # own. But if the records differ, a slower comparison takes over (``quorum_reads.py``), which
+                # confirms only the elements. So later rounds read the records too.
                 if transaction.copies.read_rounds == 1:
                     pending.records = _uncovered(pending.records, covered)
             if pending.records:
                 pending.outstanding += 1
                 then = partial(self._take_records, pending, deadline_ns)
-                self._updates.read(pending.records, given, deadline_ns, then, pending.refuse, is_update)
+                self._updates.read(pending.records, overrides, deadline_ns, then, pending.refuse, is_update)
         finally:
             self._peers.flush()
-        pending.count()
+        pending.count_response()
 
     def _take_records(
-        self, pending: PendingReads, deadline_ns: int, pending_batch: PendingBatch, remote_sets: NewerSets
+        self, pending: PendingReads, deadline_ns: int, answered: PendingBatch, newer_sets: NewerSets
     ) -> None:
-        """Put the responses for single records into ``RemoteCopies``, and repair the local replica."""
-        batch, records, copies = pending_batch.batch, pending.records, pending.transaction.copies
-        # ``remote_sets`` has, by index, the version sets that this node may lack. A record with the routing
-        # END and no error was not read, because the batch exceeded the read limit. It stays unconfirmed, so
-        # the next run asks for it again.
-        if not remote_sets and not batch.errors and not batch.has_place(columns.END):
+        """Put the responses for single records into ``RemoteCopies``, and repair the local replica.
+
+        Args:
+            answered: The batch of the read, whose operations are ``pending.records`` in order.
+            newer_sets: By index, the version sets that this node may lack.
+        """
+        batch, records, copies = answered.batch, pending.records, pending.transaction.copies
+        # The routing END marks the records that were skipped, because the batch exceeded the read limit. They
+        # stay unconfirmed, so the next run asks for them again.
+        has_skipped = batch.has_place(columns.END)
+        if not newer_sets and not batch.errors and not has_skipped:
             _note_confirmed(copies, records)
-            pending.count()
+            pending.count_response()
             return
         pending.is_same = False
-        # A replica truncates its response at the read limit, and the remaining records then fail. So if some
-        # replica has sent version sets and some records have succeeded, leave the failed ones unconfirmed.
-        # The next request has fewer records, and may succeed.
-        asks_again = bool(pending_batch.remote_sets) and len(batch.errors) < batch.count
-        asks_again &= self._batches.now_ns() < deadline_ns
+        # A replica truncates its response at the read limit, and the remaining records then fail. That may be
+        # the cause if some replica has sent version sets and some records have succeeded. The failed ones
+        # then only stay unconfirmed, because the next request has fewer records and may succeed.
+        may_be_truncated = bool(answered.remote_sets) and len(batch.errors) < batch.count
+        asks_again = may_be_truncated and self._batches.now_ns() < deadline_ns
         repairs = []
         for i, record in enumerate(records):
             if i in batch.errors and not asks_again:
                 copies.failed[record.digest] = batch.errors[i]
-            if i in batch.errors or batch.routing[i] == columns.END:
+            is_skipped = batch.routing[i] == columns.END
+            if i in batch.errors or is_skipped:
                 continue
             copies.confirmed_records.add(record.digest)
-            if i in remote_sets:
-                copies.sets[record.digest] = merged = versions.merge(
-                    copies.sets.get(record.digest, b""), remote_sets[i]
-                )
+            if i in newer_sets:
+                merged = versions.merge(copies.sets.get(record.digest, b""), newer_sets[i])
+                copies.sets[record.digest] = merged
                 if merged and merged != record.base and record.readable and not record.is_foreign:
                     repairs.append((record.digest, record.name, merged))
         if repairs:
             # Storing the newer sets also updates cached collections, WATCH marks and blocked clients.
             repair_local_replica(self._store, repairs)
-        pending.count()
+        pending.count_response()
 
     # Commits.
 
@@ -327,24 +350,27 @@ class QuorumReplication:
         """Store and replicate a run's writes, followed by a write-back of what it has read, if needed.
 
         The write-back (``write_back.py``) begins after the replication, and ``done`` waits for both.
+
+        Returns:
+            None, or the errors by key if the commit is rejected. Then nothing is stored, and ``done`` is not
+            called.
         """
         records, bucket = transaction.changes(), transaction.bucket
-        given, on_replicated = None if options is DEFAULT else options, partial(_report_commit, done)
+        overrides = None if options is DEFAULT else options
+        on_replicated = partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
         may_write_back = is_update and transaction.needs_quorum and not transaction.changes_guards
-        if (
-            may_write_back
-            and self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n)
-            and (read := records_to_write_back(transaction))
-        ):
-            batches, store = self._batches, self._store
-            on_replicated = partial(
-                write_back, batches, store, read, given, deadline_ns, on_replicated, bool(records)
-            )
+        if may_write_back and self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n):
+            read = records_to_write_back(transaction)
+            if read:
+                batches, store, has_written = self._batches, self._store, bool(records)
+                on_replicated = partial(
+                    write_back, batches, store, read, overrides, deadline_ns, on_replicated, has_written
+                )
         if not records:
             on_replicated({})
             return None
-        return self._updates.commit(records, given, deadline_ns, on_replicated, is_update)
+        return self._updates.commit(records, overrides, deadline_ns, on_replicated, is_update)
 
 
 def _note_confirmed(copies: RemoteCopies, records: list[Record]) -> None:
@@ -380,34 +406,38 @@ class PendingReads:
         """Fail all records, because the read was rejected before it was sent."""
         self.transaction.copies.failed.update({record.digest: failure for record in self.records})
         self.is_same = False
-        self.count()
+        self.count_response()
 
-    def take_collection(self, reference: CollectionRef, result: bool | LocalCopy | SadikError | None) -> None:
+    def take_collection(self, reference: CollectionRef, result: ReadOutcome | LocalCopy | SadikError) -> None:
         """Record the result of a collection's quorum read (``CollectionReader.compare``)."""
         copies = self.transaction.copies
-        if result is not True:
+        key_digest, _, _ = reference
+        if result is not UNCHANGED:
             self.is_same = False
-        if isinstance(result, SadikError):
+        if result is UNCHANGED or result is ReadOutcome.REPAIRED:
+            copies.confirmed_collections.add(reference)
+            copies.confirmed_records.add(key_digest)
+        elif result is ReadOutcome.CLOCKS_READ:
+            # The commands run again, and take their timestamps from the advanced clock.
+            copies.confirmed_collections.add(reference)
+        elif result is ReadOutcome.CLEARED_LATER:
+            # Reading the key's record again fetches the later clear timestamp.
+            copies.confirmed_records.discard(key_digest)
+        elif isinstance(result, LocalCopy):
+            # This comparison has covered only the elements, and not the key's record.
+            copies.confirmed_collections.add(reference)
+            copies.collections[key_digest] = result.visible
+            for digest, (_, version_set) in result.extra_sets.items():
+                copies.sets[digest] = version_set
+        else:
+            assert isinstance(result, SadikError)
             copies.failed[reference] = result
             # The read of the key's record may have been left to this comparison, and fails with it.
-            if isinstance(result, Unavailable) and reference[0] not in copies.confirmed_records:
-                copies.failed[reference[0]] = result
-        elif result is None:
-            # A replica knows a later clear timestamp. Reading the key's record again fetches it.
-            copies.confirmed_records.discard(reference[0])
-        else:
-            copies.confirmed_collections.add(reference)
-            # Only the fast path, whose results are booleans, has compared the key's record as well.
-            if (result is True or result is False) and reference[1] != CLOCKS:
-                copies.confirmed_records.add(reference[0])
-            elif isinstance(result, LocalCopy):
-                copies.collections[reference[0]] = result.visible
-                copies.sets.update(
-                    {digest: version_set for digest, (_, version_set) in result.extra_sets.items()}
-                )
-        self.count()
+            if isinstance(result, Unavailable) and key_digest not in copies.confirmed_records:
+                copies.failed[key_digest] = result
+        self.count_response()
 
-    def count(self) -> None:
+    def count_response(self) -> None:
         """Count one completed request, and call ``done`` after the last one."""
         self.outstanding -= 1
         if not self.outstanding:

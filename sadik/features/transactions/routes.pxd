@@ -5,14 +5,14 @@ from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.coordinator.batches cimport BatchCoordinator
 
 
-cdef int _ANY_NODE, _REPLICA, _LIST_READER, _COORDINATOR, _ONE_NODE
+cdef int _ANY_NODE, _REPLICA, _LIST_READER, _COORDINATOR, _ONE_NODE, _THIS_NODE, _NEED_BITS
 
 
 @cython.final
 cdef class BucketRoutes:
     cdef object properties, routes, name, r
-    cdef bint is_alone, is_cross_site
-    cdef int shift, single_need
+    cdef bint is_alone, any_site_serves
+    cdef int shift, coordinated_need
     cdef dict nodes
     cdef list waits, is_elsewhere, is_relayed
     cdef Bucket bucket
@@ -25,8 +25,9 @@ cdef class RouteCache:
     cdef dict _by_bucket
     cdef BucketRoutes _last
 
-    @cython.locals(cached=BucketRoutes, partition=int, is_single=bint, is_elsewhere=bint)
-    cpdef route(self, bucket, key, int need, options, bint is_sent)
+    @cython.locals(cached=BucketRoutes, partition=int, needs_coordinator=bint, is_elsewhere=bint)
+    cpdef route(self, bucket, key, int need, options, bint is_forwarded)
+    cdef _report_bypassing_write(self, BucketRoutes cached)
     @cython.locals(cached=BucketRoutes)
     cpdef coordinator(self, bucket, key)
     @cython.locals(number=object)

@@ -31,10 +31,10 @@ def records_to_write_back(transaction: Transaction) -> list[Record]:
     written = transaction.keys_written(0, len(transaction.log))
     return [
         record
-        for key in dict.fromkeys(transaction.used)
-        for record in (key, *(key.collection.records if key.collection else ()))
+        for key_record in dict.fromkeys(transaction.used)
+        for record in (key_record, *(key_record.collection.records if key_record.collection else ()))
         if record.stored and not (record.changed or record.is_foreign)
-        if key not in written or versions.is_dead(record.stored)
+        if key_record not in written or versions.is_dead(record.stored)
         if not is_flushed_or_expired(record.stored, record.flushed_at, record.now_ms)
     ]
 

@@ -14,7 +14,7 @@ def job(keys="", node=None, writes=True):
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "is_one_part", "together"),
+    ("first", "second", "is_one_subcommand_group", "together"),
     [
         (job("a"), job("a"), False, True),
         (job("a"), job("b"), False, False),
@@ -27,7 +27,10 @@ def job(keys="", node=None, writes=True):
         (job("a", "n2"), job("b", "n3"), False, False),
     ],
 )
-def test_commands_that_may_run_together(first, second, is_one_part, together):
-    replication = Mock(is_one_part=lambda bucket: is_one_part, part_group=lambda bucket, key: key)
+def test_commands_that_may_run_together(first, second, is_one_subcommand_group, together):
+    replication = Mock(
+        is_one_subcommand_group=lambda bucket: is_one_subcommand_group,
+        subcommand_group=lambda bucket, key: key,
+    )
     stages = PipelineStages(replication, None)
     assert [stages.accepts(first), stages.accepts(second)] == [True, together]

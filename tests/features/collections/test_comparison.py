@@ -14,6 +14,7 @@ from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.features.collections.collection_cache import CacheEntry
 from sadik.features.collections.comparison import CollectionComparer, CollectionComparison, is_element
+from sadik.features.collections.remote_copies import ReadOutcome
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed
 from sadik.node.data.items import HashedKey
@@ -93,8 +94,8 @@ class Pair:
         whole = self.key.digest, typed.HASH, 0
 
         def comparison(end: asyncio.Future[bool | None]) -> CollectionComparison:
-            def done(whole: object, is_same: bool | None = None) -> None:
-                end.set_result(is_same)
+            def done(whole: object, outcome: ReadOutcome | None = None) -> None:
+                end.set_result(None if outcome is None else outcome is ReadOutcome.UNCHANGED)
 
             return CollectionComparison(whole, self.kept(0), (self.wires[1].name,), need, done, done)
 

@@ -30,7 +30,7 @@ async def call(cluster: Cluster, words: str) -> None:
 
 
 def fields(transaction: Transaction) -> dict[bytes, bytes]:
-    members = transaction.members(transaction.key(b"h"), typed.HASH)
+    members = transaction.whole_collection(transaction.key(b"h"), typed.HASH)
     return {} if members is None else dict(members.items())
 
 

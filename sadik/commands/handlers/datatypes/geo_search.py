@@ -246,7 +246,7 @@ def geosearch(call: Call) -> Reply:
 
 def geosearchstore(call: Call) -> Reply:
     """GEOSEARCHSTORE destination source centre area [ASC | DESC] [COUNT count [ANY]] [STOREDIST]."""
-    collection = call.transaction.members(call.others[0], typed.SORTED)
+    collection = call.transaction.whole_collection(call.others[0], typed.SORTED)
     return _run(call, GeoSearch(collection, call.arguments[1]), 3, _SEARCH_STORE_OPTIONS)
 
 

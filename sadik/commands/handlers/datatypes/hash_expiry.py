@@ -162,7 +162,7 @@ def hsetex(call: Call) -> Reply:
     for number in range(positions.count):
         check_value_bytes(call.server, len(call.arguments[positions.at(number) + 1]))
     if not condition and when is not None:
-        call.transaction.overwrite()
+        call.transaction.note_unconditional_write()
     return _set_if(positions, positions if condition else None, condition == b"FXX", when, call)
 
 

@@ -47,7 +47,7 @@ def _open(call: Call) -> None:
 
 def hset(call: Call) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
-    call.transaction.overwrite()
+    call.transaction.note_unconditional_write()
     return _set_fields(call)
 
 

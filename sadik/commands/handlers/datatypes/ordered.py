@@ -29,7 +29,7 @@ class OrderedCollection:
         self._call = call
         self._owner = key_record
         self._kind = kind
-        self.members = self._call.transaction.members(self._owner, self._kind)
+        self.members = self._call.transaction.whole_collection(self._owner, self._kind)
         self.length = 0 if self.members is None else len(self.members)
 
     def entries(self, first: int, stop: int) -> list[Entry]:

@@ -228,7 +228,7 @@ def _difference(sets: Sets) -> Steps[list[bytes]]:
 
 
 def _sets_of(call: Call, records: list[Record]) -> Sets:
-    return [call.transaction.members(record, typed.SET) for record in records]
+    return [call.transaction.whole_collection(record, typed.SET) for record in records]
 
 
 def _combine_and_reply(combine: Combine, call: Call) -> Reply:

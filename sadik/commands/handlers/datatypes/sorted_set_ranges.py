@@ -179,7 +179,7 @@ def zrange(by: Parse | None, reverse: bool | None, call: Call) -> Reply:
 def zrangestore(call: Call) -> Reply:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
     query, key = parse_range(call.arguments[3:], None, None, True), call.arguments[1]
-    collection = call.transaction.members(call.others[0], typed.SORTED)
+    collection = call.transaction.whole_collection(call.others[0], typed.SORTED)
 
     def steps() -> Steps[Handler]:
         members = [] if collection is None else (yield from _ranked(collection, *query.ranks(collection)))
@@ -284,7 +284,7 @@ def pop_members(
     call: Call, key_record: Record, count: int, reverse: bool
 ) -> tuple[list[tuple[bytes, float]], int]:
     """Pop one commit's worth of ``count`` members. Returns them with scores, and the count left to pop."""
-    collection = call.transaction.members(key_record, typed.SORTED)
+    collection = call.transaction.whole_collection(key_record, typed.SORTED)
     if collection is None:
         return [], 0
     call.let_waiters_go_first(key_record)

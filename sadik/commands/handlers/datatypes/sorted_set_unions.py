@@ -160,7 +160,7 @@ def _add_own(request: _UnionArguments, page: Page, result: Scores) -> None:
 def _input_set(call: Call, key: bytes) -> kernel.CollectionIndex | None:
     """The collection of a key, which may be a sorted set or a set."""
     owner = call.transaction.key(key)
-    return call.transaction.members(owner, typed.SET if owner.kind == typed.SET else typed.SORTED)
+    return call.transaction.whole_collection(owner, typed.SET if owner.kind == typed.SET else typed.SORTED)
 
 
 def _parse_arguments(call: Call, count_at: int, options: frozenset[bytes]) -> _UnionArguments:

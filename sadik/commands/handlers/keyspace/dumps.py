@@ -152,7 +152,7 @@ def fill(call: Call) -> Reply:
     if len(call.arguments) > 3 and record.exists:
         return None
     if len(call.arguments) == 3:
-        call.transaction.overwrite()
+        call.transaction.note_unconditional_write()
     if incoming.kind and incoming.step is not None:
         return store_page(
             call, incoming.step, incoming.kind, incoming.expires_at_ms, incoming.items, incoming.expiries

@@ -34,7 +34,7 @@ TYPE_NAMES: Final = ("string", "set", "hash", "zset", "list", "stream")
 
 def delete(call: Call) -> Reply:
     """DEL and UNLINK key [key ...]: the number of keys with a value, even one hidden by a newer delete."""
-    call.transaction.overwrite()
+    call.transaction.note_unconditional_write()
     deleted = 0
     for record in call.records:
         if record.exists if record.kind else record.siblings():

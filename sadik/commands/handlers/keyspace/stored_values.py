@@ -124,7 +124,7 @@ def _decoded(call: Call, payload: bytes) -> Steps[RdbValue]:
     if not is_intact(payload):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     if payload[0]:
-        option, limit = "--collections-bytes-max", call.transaction.index.bytes_max
+        option, limit = "--collections-bytes-max", call.transaction.cache.bytes_max
     else:
         option, limit = "--value-bytes-max", call.server.value_bytes_max
     try:

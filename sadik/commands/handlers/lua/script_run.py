@@ -64,7 +64,7 @@ class CommitScope:
 
     def __init__(self, call: Call, home: bytes | None) -> None:
         self._call = call
-        self._bucket, self.is_free = self._call.transaction.bucket, self._call.transaction.is_one_group
+        self._bucket, self.is_free = self._call.transaction.bucket, self._call.transaction.is_one_commit_group
         self._groups: dict[bytes, Hashable] = {}
         self._home = None if home is None or self.is_free else self._group(home)
         self._first = home

@@ -57,7 +57,7 @@ class ConsumerGroup:
     @property
     def members(self) -> kernel.CollectionIndex:
         """The stream including all changes so far. Ranks from an earlier access may be out of date."""
-        collection = self.call.transaction.members(self.owner, typed.STREAM)
+        collection = self.call.transaction.whole_collection(self.owner, typed.STREAM)
         assert collection is not None, "the stream must exist"
         return collection
 
@@ -224,7 +224,7 @@ class ConsumerGroup:
 
 def find_group(call: Call, key_record: Record, name: bytes) -> ConsumerGroup | None:
     """A group of a key. Raises ``WrongType`` if the key is no stream."""
-    collection = call.transaction.members(key_record, typed.STREAM)
+    collection = call.transaction.whole_collection(key_record, typed.STREAM)
     return (
         None
         if collection is None or records.GROUPS + name not in collection

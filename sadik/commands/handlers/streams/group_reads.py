@@ -166,7 +166,7 @@ async def _read_streams(
     call: Call, wanted: StreamRead, streams: Sequence[tuple[bytes, bytes]]
 ) -> list[tuple[bytes, Reply]]:
     """Read some streams with one command for each coordinator."""
-    bucket, group_of = call.server.node.buckets.get(call.session.bucket), call.replication.step_group
+    bucket, group_of = call.server.node.buckets.get(call.session.bucket), call.replication.update_group
     parts: dict[Hashable, list[tuple[bytes, bytes]]] = {}
     for key, text in streams:
         # A subcommand is split into single streams, in case the coordinators keep changing.
