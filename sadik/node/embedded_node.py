@@ -274,7 +274,7 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
         if not (view.layout.is_settled and names <= {*view.nodes} - {*view.down}):
             return "has not connected to all the nodes"
         if not node.readiness.ready():
-            return f"is not ready: {node.readiness.write_error or 'it cannot reach a quorum'}"
+            return f"is not ready: {node.readiness.degraded_reason or 'it cannot reach a quorum'}"
         if not node.anti_entropy.is_complete:
             return "has not yet copied its data from the other replicas" + (
                 down and f", which needs the nodes that are down: {down}"

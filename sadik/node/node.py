@@ -48,10 +48,10 @@ from sadik.node.coordinator.embedded.older_nodes import OlderNodes
 from sadik.node.coordinator.embedded.request_batcher import RequestBatcher
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.forwards import ForwardService
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.reads.prefetch import Prefetcher
 from sadik.node.coordinator.resume_guard import ResumeGuard
-from sadik.node.coordinator.routing import Routing
 from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees

@@ -51,11 +51,11 @@ class FakeCoordinator:
         self.is_ready = True
         self.load = SimpleNamespace(read_delay_ns=lambda: 0)
         self.resume_guard = SimpleNamespace(
-            **dict.fromkeys(("holds", "is_holding", "is_timeout"), lambda *_: False)
+            **dict.fromkeys(("hold_if_needed", "is_holding", "is_timeout"), lambda *_: False)
         )
         self.about = self.bucket_changes = self.buckets = self.conversions = self
         self.keyspace = self.listing = self.readiness = self
-        self.write_error = ""
+        self.degraded_reason = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}
         self._timestamp = timestamp_at(WALL_MS)

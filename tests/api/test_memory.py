@@ -56,7 +56,7 @@ def test_processes_share_one_limit() -> None:
             for other_mib, is_full in ((195, False), (201, True), (195, True), (180, False)):
                 shared.report(2, other_mib * MIB)
                 await nodes.pass_s(1)
-                assert ("memory" in node.readiness.write_error) == is_full
+                assert ("memory" in node.readiness.degraded_reason) == is_full
             watch.stop()
 
     run(scenario())

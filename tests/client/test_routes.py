@@ -15,7 +15,7 @@ from sadik.kernels import digest
 from sadik.members.layout import Layout
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
-from sadik.node.coordinator.routing import node_hint as node_hint_of_nodes
+from sadik.node.coordinator.context_routing import node_hint as node_hint_of_nodes
 from sadik.settings import Address
 
 

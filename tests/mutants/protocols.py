@@ -37,7 +37,7 @@ PROTOCOLS = {
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
         "finish_failback,_apply_marks "
         "node/keyspace/pauses.py::pause_and_replicate,_hold_or_release "
-        "node/coordinator/routing_inputs.py::skipped "
+        "node/coordinator/routing_inputs.py::primaries_to_mark_stale "
         "node/quorums/site_quorums.py::joint_quorums node/quorums/selection.py::serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
         "node/coordinator/test_routes.py",
@@ -117,7 +117,8 @@ PROTOCOLS = {
     ),
     "sites": Protocol(
         "node/coordinator/routing_inputs.py "
-        "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
+        "node/coordinator/routing.py node/coordinator/key_routing.py node/coordinator/relays.py "
+        "node/quorums/selection.py "
         "node/quorums/site_quorums.py features/transactions/write_back.py node/keyspace/pauses.py",
         "node/quorums/test_*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",

@@ -76,7 +76,7 @@ def test_a_site_keeps_one_order_while_one_of_its_nodes_fails_and_returns(fault, 
         assert len(counting.errors) <= len(counting.names), counting.errors
         assert all("may have been applied" in text for text in counting.errors)
         assert counting.slowest_s < (0.2 if count == 3 else 0.6)
-        assert not node.node.batches.routes.site.inputs.demoted
+        assert not node.node.batches.routes.site_routes.inputs.demoted
 
     across(scenario, 2 * size)
 
@@ -554,13 +554,13 @@ def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each
         for ends in links:
             sites.cut(*ends)
         await asyncio.sleep(8)
-        epochs = batches.routes.site.epochs
+        epochs = batches.routes.site_routes.epochs
         await asyncio.sleep(8)
-        assert batches.routes.site.epochs == epochs
+        assert batches.routes.site_routes.epochs == epochs
         for ends in links:
             sites.cut(*ends, is_cut=False)
         await asyncio.sleep(15)
-        assert not batches.routes.site.inputs.demoted
+        assert not batches.routes.site_routes.inputs.demoted
 
     across(scenario, 4)
 

@@ -79,7 +79,7 @@ def test_the_witness_follows_the_distances_only_once_a_failed_node_is_back(victi
         (node.start if fault == "kill" else node.resume)()
         for _ in range(100):
             await asyncio.sleep(0.1)
-            if sites.cluster.nodes[survivor].node.batches.routes.site.inputs.demoted & {victim}:
+            if sites.cluster.nodes[survivor].node.batches.routes.site_routes.inputs.demoted & {victim}:
                 assert witness_sites(sites, survivor) == {"z2"}
         assert witness_sites(sites, victim, survivor) == {"z0"}
 

@@ -27,9 +27,9 @@ from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.reads.prefetch import Prefetcher
 from sadik.node.coordinator.resume_guard import ResumeGuard
-from sadik.node.coordinator.routing import Routing
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses

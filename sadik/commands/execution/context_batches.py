@@ -18,7 +18,7 @@ from sadik.commands.core.values import NOT_RUN
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
-from sadik.node.coordinator.context_operations import has_siblings
+from sadik.node.coordinator.context_operations import has_value
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 _BATCH_BYTES: Final = 1 << 20
@@ -93,6 +93,6 @@ class ContextBatches:
                     pipeline.budget.left -= len(answer)
                     pipeline.deadline_ns = 0
                     if not job.writes and job.reply is not NOT_RUN:
-                        is_hit = has_siblings(answer)
+                        is_hit = has_value(answer)
                         self._server.instruments.count_lookups(batch.spans[0].bucket, is_hit, not is_hit)
             self._resume(pipeline)

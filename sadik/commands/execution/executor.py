@@ -265,7 +265,7 @@ class Executor:
         if not self._queue:
             return
         is_late = monotonic_ns(self._clock) > self._services.batches.awake_until_ns
-        if is_late and self._services.resume_guard.holds(self.flush):
+        if is_late and self._services.resume_guard.hold_if_needed(self.flush):
             self._queue = [pipeline for pipeline in self._queue if not self._return_after_pause(pipeline)]
             return
         queue, self._queue = self._queue, []

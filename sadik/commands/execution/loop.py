@@ -356,7 +356,7 @@ class TransactionLoop:
             # The process was paused. Wait two turns, until it has read the messages that may report a
             # takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
-            if not self._services.resume_guard.holds(partial(self._advance, True)):
+            if not self._services.resume_guard.hold_if_needed(partial(self._advance, True)):
                 call_soon(call_soon, self._advance, True)
             return True
         transaction, done = self._transaction, self._on_replicated

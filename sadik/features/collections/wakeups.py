@@ -28,7 +28,7 @@ from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.stream_records import GROUPS, backlog_of
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.data.items import BucketName, CollectionKind, HashedKey, token_of
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature

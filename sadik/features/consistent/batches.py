@@ -68,7 +68,7 @@ def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
                 batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
     if columns.LOOK in batch.kinds:
         for i in [i for i in range(span.first, span.stop) if commands[i] in _TTL_COMMANDS]:
-            refusals.end(batch, i, None)
+            refusals.leave(batch, i)
 
 
 class StrongBatches:

@@ -37,7 +37,7 @@ from sadik.ids import NodeId, is_node_majority
 from sadik.kernels import digest
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.hooks import Feature
@@ -304,7 +304,7 @@ class RemovalAnnouncer(Feature):
         """Check the removals that no node has reported in time."""
         view, routes = self._batches.view, self._batches.routes
         if (
-            routed_by := (view, routes.inputs.demoted, routes.site and routes.site.inputs)
+            routed_by := (view, routes.inputs.demoted, routes.site_routes and routes.site_routes.inputs)
         ) != self._routed_by:
             self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
         if self._deferring_since_ns is None and not (self._waiting or self._waiting_long):

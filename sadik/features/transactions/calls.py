@@ -145,7 +145,7 @@ class CommandForwarder:
             fingerprints: The current fingerprints of the keys. A retry under another layout omits them.
             done: Gets the packed replies, or an error of ``Peers.call``. It is never called synchronously.
         """
-        first, tag = self._batches.layout_mark, self._batches.tag
+        first, tag = self._batches.layout_mark, self._batches.takeover_tag
 
         def payload(layout: int) -> bytes:
             sent = tuple(fingerprints) if layout == first else ()

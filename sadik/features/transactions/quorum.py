@@ -45,9 +45,10 @@ from sadik.kernels import versions
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.reads.read_repair import repair_local_replica
-from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.updates import Failures, NewerSets
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.records import Record
@@ -226,10 +227,10 @@ class QuorumReplication:
     def _is_takeover_unsettled(self) -> bool:
         """Return True while an update from a key's previous coordinator may still be in flight to this node.
 
-        That is so while keys are changing their coordinator (``has_earlier``), and while a peer has not
+        That is so while keys are changing their coordinator, and while a peer has not
         confirmed who is demoted (``is_recording``). A fingerprint taken now could miss that update.
         """
-        return self._batches.has_earlier or self._batches.touched.is_recording
+        return self._batches.is_changing_coordinators or self._batches.touched.is_recording
 
     def apply_fingerprints(
         self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints
@@ -238,7 +239,7 @@ class QuorumReplication:
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
             return
         # The tags are equal if both nodes agree on who is demoted.
-        if sent.routes_tag == self._batches.tag:
+        if sent.routes_tag == self._batches.takeover_tag:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
@@ -269,7 +270,7 @@ class QuorumReplication:
             # learns of its demotion, it acknowledges only its updates of keys that no other primary has used
             # meanwhile, so log them. The first 8 bytes of a digest identify the key, also for an element.
             asked = [*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()]
-            self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
+            self._batches.touched.log_keys(b"".join([record.digest[:8] for record in asked]))
         self._peers.hold()
         try:
             if transaction.unconfirmed_collections:

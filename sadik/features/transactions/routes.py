@@ -26,7 +26,8 @@ from sadik.members.view import NO_NODE
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.coordinator.key_routing import Routing
+from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import RequestOptions
 
 _BUCKETS_MAX: Final = 256
@@ -92,7 +93,7 @@ def _may_updates_wait(routes: Routes) -> bool:
         or routes.holds_updates  # This node is about to be demoted.
         or routes.inputs.missing  # A node is down, but not demoted yet.
         or routes.indirect  # A link is broken.
-        or routes.inputs.lags  # A site has stale replicas.
+        or routes.inputs.failbacks  # A site has stale replicas.
     )
 
 

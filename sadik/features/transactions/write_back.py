@@ -82,4 +82,4 @@ def write_back(
     # batch from being forwarded, and the ticket 0 says that there is no local write to sync.
     pending = PendingBatch(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
     batches.route(pending, quorum.PEER)
-    batches.ask(pending, 0)
+    batches.send(pending, 0)

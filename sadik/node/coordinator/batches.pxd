@@ -17,8 +17,8 @@ cdef object _CLIENT, _PEER, _ASKED
 
 cdef class BatchCoordinator:
     cdef readonly QuorumTracker quorums
-    cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
-    cdef readonly bint is_alone, has_earlier
+    cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, takeover_tag, protocol
+    cdef readonly bint is_alone, is_changing_coordinators
     cdef public object on_layout_mismatch, may_forward_contexts
     cdef BatchStore _store
     cdef object _fallback, _instruments, _timeout_ms
@@ -33,7 +33,7 @@ cdef class BatchCoordinator:
     @cython.locals(timeout_ms=int64_t)
     cpdef int64_t deadline_ns(self, options=*) except? -1
     cpdef overload(self)
-    cpdef bint meets_cold_records(self) except -1
+    cpdef bint has_recent_cold_reads(self) except -1
     @cython.locals(pending=PendingBatch)
     cpdef submit(self, Batch batch, stops, done, options=*, int64_t deadline_ns=*)
     @cython.locals(route_flags=int)
@@ -45,7 +45,7 @@ cdef class BatchCoordinator:
     cdef _plan_of(self, bucket, options)
     cdef _apply(self, PendingBatch pending, source)
     cdef _fail_writes(self, PendingBatch pending, source, error)
-    cpdef ask(self, PendingBatch pending, ticket)
+    cpdef send(self, PendingBatch pending, ticket)
     @cython.locals(sub_batch=PendingBatch)
     cdef _run_updates(self, PendingBatch pending)
     cdef _run_as_fallback(self, PendingBatch pending)

@@ -101,8 +101,10 @@ class BatchCoordinator:
         view: The current layout and set of live nodes.
         routes: The coordinator of each partition in that view.
         layout_mark: ``Layout.mark`` of that view. A newer layout has a higher mark.
-        is_alone, tag, has_earlier: Copies of ``View.alone``, ``Routes.tag`` and ``Routes.has_earlier``,
-            because every request reads them.
+        is_alone: This is a single-node cluster (``View.alone``).
+        takeover_tag: A number that is equal on two nodes if they agree on who is demoted (``Routes.tag``).
+        is_changing_coordinators: Some keys may be moving to another coordinator. This and the two fields
+            above are copied from ``routes``, because every request reads them.
         has_others, has_sites: Whether a batch may have to wait for other nodes, and for other sites.
         touched: The keys used since a takeover, with which a former coordinator detects conflicts.
         awake_until_ns: If the monotonic clock is past this time, the event loop has been blocked since its
@@ -190,8 +192,8 @@ class BatchCoordinator:
             return None
         return Overloaded("too many requests are waiting for other nodes; try again later")
 
-    def meets_cold_records(self) -> bool:
-        """Return True if recent reads have met records that are not in the page cache."""
+    def has_recent_cold_reads(self) -> bool:
+        """Return True if recent reads have needed records that were not in the page cache."""
         return self._store.cold_reads.is_active
 
     def refuse(self, pending: PendingBatch, error: SadikError) -> None:
@@ -205,7 +207,9 @@ class BatchCoordinator:
         """Adopt new routes, after a change of the layout, of the live nodes or of a coordinator."""
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
-        self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, routes.has_earlier
+        self.is_alone = self.view.alone
+        self.takeover_tag = routes.tag
+        self.is_changing_coordinators = routes.is_changing_coordinators
         # Unreachable nodes may accept deletes of their own. A new increment must not be backdated below
         # those, or they would hide it (``data/fence.py``).
         self._store.backdating.note_unreachable(self.view.up.count(False))
@@ -312,10 +316,10 @@ class BatchCoordinator:
                     context_routing.withhold_contexts(pending.batch)
                 # A former coordinator may still be updating these keys, and will ask for conflicts.
                 if pending.batch.writes and self.touched.is_recording:
-                    self.touched.note_batch(pending.batch)
+                    self.touched.log_batch(pending.batch)
                 ticket = self._apply(pending, source)
             # This also delivers the results of a batch that was not admitted.
-            self.ask(pending, ticket)
+            self.send(pending, ticket)
             # Sub-batches run last, because they may finish at once and append to the results of ``_apply``.
             if route_flags & _HAS_FALLBACKS and pending.batch.has_place(columns.FALLBACK):
                 self._run_as_fallback(pending)
@@ -443,7 +447,7 @@ class BatchCoordinator:
         plan = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
         # The cache is keyed by properties. That is unsafe while some bucket changes its N or its
         # coordinators, because two buckets with equal properties may then be routed differently.
-        if options is None and not (self.view.layout.resized or self.has_earlier):
+        if options is None and not (self.view.layout.resized or self.is_changing_coordinators):
             self._last_plan = properties, plan
         return plan
 
@@ -473,13 +477,13 @@ class BatchCoordinator:
         if source != _PEER:
             refusals.retry_elsewhere(pending.batch, failed, self.routes, self.node)
 
-    def ask(self, pending: PendingBatch, ticket: int) -> None:
+    def send(self, pending: PendingBatch, ticket: int) -> None:
         """Send a locally applied batch to the other nodes, and answer the runs that are already decided.
 
         Args:
             ticket: The engine's ticket for the local write; 0 if nothing was stored.
         """
-        self.quorums.ask(pending, ticket)
+        self.quorums.send(pending, ticket)
 
     # Operations that run in a sub-batch.
 
@@ -497,7 +501,7 @@ class BatchCoordinator:
         self._store.lay_out(sub_batch.batch)
         sub_batch.is_fallback = True
         self.route(sub_batch, quorum.AS_FALLBACK)
-        self.ask(sub_batch, self._fallback.apply(sub_batch, self.view))
+        self.send(sub_batch, self._fallback.apply(sub_batch, self.view))
 
     def _retry_misrouted(self, now_ns: int) -> None:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""

@@ -138,6 +138,6 @@ def decode_siblings(answer: bytes) -> tuple[list[versions.Value], bytes]:
     return siblings, answer[4 : 4 + context_bytes]
 
 
-def has_siblings(answer: bytes) -> bool:
+def has_value(answer: bytes) -> bool:
     """Return True if the encoded result of a get contains at least one value."""
     return bool(_ANSWER.unpack_from(answer)[1])

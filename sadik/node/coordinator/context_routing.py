@@ -6,19 +6,26 @@ of each client's operations. The status AGAIN makes the caller retry an operatio
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import pairwise
 
 from sadik.causality.context import decode_hint
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import contexts, quorum
+from sadik.kernels import contexts, digest, quorum
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.routing import Routes, node_hint
+from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 
 Ranges = list[tuple[int, int, quorum.Table]]
 """Ranges of a batch's operations, each as (first, stop, routing table)."""
+
+
+@lru_cache(maxsize=1024)
+def node_hint(node: NodeId) -> int:
+    """Return the 64-bit hash by which a causal context names the node that issued it."""
+    return int.from_bytes(digest.digest(node.encode())[:8], "big")
 
 
 def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:

@@ -17,7 +17,7 @@ from sadik.kernels import typed, versions
 from sadik.members.membership import Membership
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import node_hint
+from sadik.node.coordinator.context_routing import node_hint
 from sadik.node.data.census import marked_foreign
 from sadik.node.data.purges import Purges
 from sadik.node.data.records import Record, require_values

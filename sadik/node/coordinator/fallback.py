@@ -34,7 +34,7 @@ from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import end, leave_to_slow_path
+from sadik.node.coordinator.refusals import leave, leave_to_slow_path
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
@@ -94,7 +94,7 @@ class FallbackCoordinator(DotSource):
         # as ASKING. At a fallback only a handler does that read, so they get the status AGAIN.
         for i in range(batch.count) if columns.ASKING in batch.routing else ():
             if batch.routing[i] == columns.ASKING:
-                end(batch, i, None)
+                leave(batch, i)
         if not timestamp_last:
             return 0
         # A greater timestamp continues a key that a wrong clock has written. This node's clock must not

@@ -142,15 +142,15 @@ class ForwardService:
             pending.options = unpack_quorums(quorums)
         else:
             self._awaited[batch] = len(messages)
-        # In the first and last case all operations have ended, so ``ask`` sends nothing and only replies.
+        # In the first and last case all operations have ended, so ``send`` sends nothing and only replies.
         if is_stale:
             leave_to_slow_path(batch, 0)
-            batches.ask(pending, 0)
+            batches.send(pending, 0)
         elif refusal is None:
             batches.run(pending, _PEER)
         else:
             batches.refuse(pending, refusal)
-            batches.ask(pending, 0)
+            batches.send(pending, 0)
         if pending.is_cross_site:
             self._awaited.pop(batch, None)
             self._run_waiting()

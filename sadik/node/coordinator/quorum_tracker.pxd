@@ -34,13 +34,13 @@ cdef class QuorumTracker:
     cdef readonly HedgeDelays forward_hedge, near_hedge
 
     @cython.locals(batch=Batch, stored_bytes=Py_ssize_t)
-    cpdef ask(self, PendingBatch pending, ticket)
+    cpdef send(self, PendingBatch pending, ticket)
     @cython.locals(
         position=Py_ssize_t, share_kind=int, last_kind=int, replaced=int, index=bytes, last_index=bytes,
         has_spares=bint,
         now_ns=int64_t, peers=Peers
     )
-    cdef _send(self, PendingBatch pending, nodes, list shares, ticket)
+    cdef _send_shares(self, PendingBatch pending, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _pop_request(self, node, number)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)

@@ -1,7 +1,7 @@
 """The quorum protocol: send a batch to its replicas, count their replies, and answer (Dynamo 4.5, 4.6).
 
 Purpose. A write is acknowledged once W replicas have stored it, and a read is answered once R replicas have
-replied. ``batches.py`` passes each batch to ``ask`` after routing it and applying it locally, and
+replied. ``batches.py`` passes each batch to ``send`` after routing it and applying it locally, and
 ``replica/service.py`` is the other side. This file does the work per node. The kernel ``Tally`` counts the
 replies per operation, and compares them with R or W (``kernels/reference/quorum_rule.py``).
 
@@ -27,7 +27,7 @@ consecutive operations of one client.
 
 | what | from | to | when | in |
 |---|---|---|---|---|
-| request | | outstanding | its share is sent | ``_send`` |
+| request | | outstanding | its share is sent | ``_send_shares`` |
 | request | outstanding | counted | its reply arrives | ``settle``, ``take_answers`` |
 | request | outstanding | abandoned | its link breaks, or the deadline passes | ``unanswered.py`` |
 | run | waiting | answered | all its operations are decided | ``_answer`` |
@@ -227,7 +227,7 @@ class QuorumTracker:
 
     # Send.
 
-    def ask(self, pending: PendingBatch, ticket: int) -> None:
+    def send(self, pending: PendingBatch, ticket: int) -> None:
         """Send a batch's shares, answer the runs that are already decided, and track the remaining replies.
 
         Args:
@@ -237,7 +237,7 @@ class QuorumTracker:
         # If the local write still awaits its fsync, it does not count yet, and becomes a DISK share.
         shares = pending.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
-            self._send(pending, self._nodes, shares, ticket)
+            self._send_shares(pending, self._nodes, shares, ticket)
         if runs := pending.tally.take():
             self._answer(pending, runs)
         if not self._expects_replies(pending):
@@ -254,7 +254,9 @@ class QuorumTracker:
         if pending.deadline_ns < self._due_ns:
             self._due_ns = pending.deadline_ns
 
-    def _send(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share], ticket: int) -> None:
+    def _send_shares(
+        self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share], ticket: int
+    ) -> None:
         """Send each share as one message, and register it as an outstanding request.
 
         Args:
@@ -357,7 +359,7 @@ class QuorumTracker:
         self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
         pending.outstanding += 1
-        self._send(pending, deferred.nodes, deferred.shares, 0)
+        self._send_shares(pending, deferred.nodes, deferred.shares, 0)
         pending.outstanding -= 1
         return pending.outstanding > 0
 
@@ -497,7 +499,7 @@ class QuorumTracker:
         """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
             self._answer(pending, runs)
-        # The batch is not in ``in_flight`` if it was released before, or if ``ask`` is still sending it.
+        # The batch is not in ``in_flight`` if it was released before, or if ``send`` is still sending it.
         if self._expects_replies(pending) or self.in_flight.pop(pending, None) is None:
             return
         self.bytes_held -= pending.size

@@ -20,7 +20,7 @@ class Readiness:
         self.is_open = self._was_ready = False
 
     @property
-    def write_error(self) -> str:
+    def degraded_reason(self) -> str:
         """The reason why this node is degraded, or ``""``."""
         return self._batches.health.reason
 
@@ -31,7 +31,7 @@ class Readiness:
         ``local`` for R and W. A degraded node is not ready while a healthy one is up.
         """
         degraded, view = self._batches.health.degraded_nodes, self._batches.view
-        is_worse_than_a_peer = bool(self.write_error) and any(
+        is_worse_than_a_peer = bool(self.degraded_reason) and any(
             is_up and node != self._batches.node and node not in degraded
             for node, is_up in zip(view.nodes, view.up, strict=True)
         )
@@ -42,10 +42,10 @@ class Readiness:
             return False
         if self.serves(BucketProperties()):
             return True
-        # Only a ``local`` quorum is left, which exists only with several sites (``Routes.site``). It may be
+        # Only a ``local`` quorum is left, which exists only with several sites (``site_routes``). It may be
         # reachable without any link, while another site has taken over this one's keys. So a starting node
         # counts as unfit, and not ready, until it has heard from the other sites.
-        site = self._batches.routes.site
+        site = self._batches.routes.site_routes
         if site is None or self._batches.node in site.inputs.unfit:
             return False
         return any(

@@ -99,11 +99,17 @@ def refuse(batch: columns.Batch, error: SadikError) -> None:
     batch.errors = dict.fromkeys(range(batch.count), drop_traceback(error))
 
 
-def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
-    """End an operation before it runs: with an error, or with the status AGAIN if ``error`` is None."""
+def leave(batch: columns.Batch, index: int) -> None:
+    """Leave one operation to the slow path."""
     batch.routing[index] = columns.END
-    batch.status[index] = columns.AGAIN if error is None else columns.FAILED
+    batch.status[index] = columns.AGAIN
+
+
+def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
+    """Fail one operation with an error. Without one, ``leave`` it."""
+    leave(batch, index)
     if error is not None:
+        batch.status[index] = columns.FAILED
         batch.errors[index] = error
 
 
@@ -139,7 +145,7 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
             is_whole = not is_forwarded or any(kind & columns.WRITES for kind in batch.kinds[first:stop])
             for index in range(first, stop):
                 if is_whole or is_cold[index]:
-                    end(batch, index, None)
+                    leave(batch, index)
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(batch.count if batch.writes else 0):
         # ``Batch.latest`` must point to a write that stays in the batch.

@@ -13,7 +13,7 @@ timer ticks sends each peer a probe (``PROBE``), and:
 A *pause* is a stall of the whole process, such as SIGSTOP, and has nothing to do with paused buckets. A peer
 is *confirmed* once none of its requests from before the latest probe can still arrive.
 
-The client APIs call ``holds`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``.
+The client APIs call ``hold_if_needed`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class ResumeGuard:
         self._detect_pause()
         return self._poller is not None
 
-    def holds(self, resume: Callable[[], object]) -> bool:
+    def hold_if_needed(self, resume: Callable[[], object]) -> bool:
         """Like ``is_holding``. If it returns True, ``resume`` is called once when the wait is over."""
         if is_holding := self.is_holding():
             self._held[resume] = None

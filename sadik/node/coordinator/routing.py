@@ -30,27 +30,22 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from sadik.errors import InvalidRequest
 from sadik.ids import NodeId, node_of
-from sadik.kernels import digest, quorum
+from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, Targets, View
-from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.buckets.registry import Bucket, BucketRegistry
+from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.routing_inputs import (
     FailbackState,
     RoutingInputs,
     RoutingRule,
 )
-from sadik.node.data.items import HashedKey
 from sadik.node.quorums import selection, site_quorums
-from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection import Integers, Mask, Numbers, mask_of
 from sadik.node.quorums.site_quorums import LocalQuorums
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
@@ -124,7 +119,7 @@ class Routes:
     tag: int = 0
     refilling: frozenset[NodeId] = frozenset()
     unreached: int = 0
-    site: Routes | None = None
+    site_routes: Routes | None = None
     responsive: frozenset[NodeId] = frozenset()
     has_run_anti_entropy: bool = False
     _serving: dict[object, ServingSites] = field(default_factory=dict, compare=False)
@@ -144,24 +139,27 @@ class Routes:
         return self.inputs.topology.indirect
 
     @property
-    def has_earlier(self) -> bool:
+    def is_changing_coordinators(self) -> bool:
         """Whether some keys may be changing their coordinator."""
-        return bool(self.earlier or (self.site and (self.site.earlier or self.site.inputs.lags)))
+        return bool(
+            self.earlier
+            or (self.site_routes and (self.site_routes.earlier or self.site_routes.inputs.failbacks))
+        )
 
     def for_bucket(self, bucket: Bucket) -> Routes:
         """Return the routes that apply to a bucket: ``site`` if it has ``w=local``, or else ``self``."""
-        if self.site is None or (mode := self.inputs.modes.get(bucket.name)) is None:
+        if self.site_routes is None or (mode := self.inputs.modes.get(bucket.name)) is None:
             return self
-        return self.site if mode.is_local else self
+        return self.site_routes if mode.is_local else self
 
     def lagging(self, bucket: Bucket) -> frozenset[NodeId]:
         """Return the demoted or stale nodes, which serve whole partitions only as a last resort."""
         routes = self.for_bucket(bucket)
-        return routes.avoided | routes.inputs.lags.get(bucket.name, FailbackState()).bypassed
+        return routes.avoided | routes.inputs.failbacks.get(bucket.name, FailbackState()).bypassed
 
     def relay_sites(self) -> list[int]:
         """Return each node's site for ``selection.by_relay``. Demoted nodes get 0, so they relay nothing."""
-        avoided, view = self.avoided | (self.site or self).avoided, self.view
+        avoided, view = self.avoided | (self.site_routes or self).avoided, self.view
         return [0 if node in avoided else site for node, site in zip(view.nodes, view.sites, strict=True)]
 
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
@@ -197,7 +195,7 @@ class Routes:
         """Compute ``serving``. ``reads_majority`` is True for a bucket with the default R."""
         inputs, targets, quorums, sites = self.inputs, rule.targets, [], []
         # The nodes of a site agree on these ranks, so that they all choose the same witness.
-        ranks = (self.site or self).inputs.ranks()
+        ranks = (self.site_routes or self).inputs.ranks()
         # Only majorities of primaries are sure to intersect. If broken links cut this node off from one, a
         # peer that reaches it runs the commands. The loop has the same rule for ``w=local``.
         is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
@@ -394,93 +392,3 @@ class Routes:
                 serving.reads.packed() if serving else None,
             )
         return self._tables[key]
-
-
-class Routing:
-    """Looks up the node for a single key in the current routes, for requests outside the fast path.
-
-    Args:
-        leader: Returns the leader of a strongly consistent key (``BucketProtocol.leader``).
-    """
-
-    def __init__(
-        self,
-        routes: Callable[[], Routes],
-        buckets: BucketRegistry,
-        leader: Callable[[bytes, bytes], NodeId | None],
-    ) -> None:
-        self._routes = routes
-        self._leader = leader
-        self._buckets = buckets
-
-    def route(self, bucket: bytes, key: bytes, *, single: bool = False) -> NodeId | None:
-        """Return the coordinator of a key's updates; None if it is this node, or if none is reachable.
-
-        Args:
-            single: Return the one coordinator that all nodes agree on, even with ``updates=anywhere``.
-        """
-        routes, metadata = self._routes(), self._buckets.get(bucket)
-        if (
-            metadata.is_strong
-            or routes.view.alone
-            or (not single and are_updates_anywhere(metadata.properties))
-        ):
-            return self.replica_for(bucket, key)
-        return _node_in(routes.view, routes.update_coordinators(metadata).chosen, metadata, key)
-
-    def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
-        """Return a key's coordinator as if ``updates=one`` were off; None for this node or other buckets.
-
-        ``WATCH`` needs this if the bucket has switched since, because that node still has the key's mark.
-        """
-        inputs, metadata = self._routes().inputs, self._buckets.get(bucket)
-        if (rule := inputs.rule(metadata)).leader is None:
-            return None
-        return _node_in(inputs.view, inputs.coordinators(rule._replace(leader=None)), metadata, key)
-
-    def replica_for(self, bucket: bytes, key: bytes, refusers: Collection[NodeId] = ()) -> NodeId | None:
-        """Return a replica to coordinate a key's reads and blind writes; None for this node or no node.
-
-        Args:
-            refusers: Nodes that have already refused the write. They are chosen last.
-        """
-        routes, metadata = self._routes(), self._buckets.get(bucket)
-        view = routes.view
-        if metadata.is_strong:
-            return self._leader(bucket, key)
-        if view.alone:
-            return None
-        partition = view.partition_of(HashedKey.of(metadata, key).digest)
-        targets = view.targets(metadata.properties.n, bucket)
-        serving = routes.serving(metadata)
-        number = selection.command_replica(
-            targets,
-            partition,
-            refusers,
-            routes.for_bucket(metadata).avoided,
-            None if serving is None or serving.sites is None else int(serving.sites[partition]),
-        )
-        return None if number in (view.me, NO_NODE) else view.nodes[number]
-
-    def check_options(self, bucket: bytes, options: RequestOptions) -> None:
-        """Raise ``InvalidRequest`` if a quorum exceeds the effective N."""
-        effective = self.effective_n(bucket)
-        for name in ("r", "w", "pr", "pw"):
-            asked = getattr(options, name)
-            if isinstance(asked, int) and asked > effective:
-                raise InvalidRequest(f"{name}={asked} exceeds the bucket's replica count ({effective})")
-
-    def effective_n(self, bucket: bytes) -> int:
-        """Return the number of replicas that each key of a bucket has: min(N, nodes in the layout)."""
-        return self._routes().view.targets(self._buckets.properties(bucket).n, bucket).n
-
-
-def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId | None:
-    number = int(chosen[view.partition_of(HashedKey.of(bucket, key).digest)])
-    return None if number in (view.me, NO_NODE) else view.nodes[number]
-
-
-@lru_cache(maxsize=1024)
-def node_hint(node: NodeId) -> int:
-    """Return the 64-bit hash by which a causal context names the node that issued it."""
-    return int.from_bytes(digest.digest(node.encode())[:8], "big")

@@ -77,7 +77,7 @@ class RoutingRule(NamedTuple):
     """A bucket's routing mode, resolved against one view of the cluster.
 
     Attributes:
-        leader: With ``updates=one``, the number of the node that coordinates all keys; otherwise None.
+        sole_coordinator: With ``updates=one``, the number of the node that coordinates all keys, or None.
         is_anywhere: Any replica may coordinate an update.
         ranks: The rank of each node's site (lowest first) if one site serves each key; otherwise empty.
         is_local: The bucket has ``w=local``, so a site keeps serving even if all its primaries are demoted.
@@ -85,7 +85,7 @@ class RoutingRule(NamedTuple):
     """
 
     targets: Targets
-    leader: int | None = None
+    sole_coordinator: int | None = None
     is_anywhere: bool = False
     ranks: tuple[int, ...] = ()
     is_local: bool = False
@@ -124,9 +124,9 @@ class RoutingInputs(NamedTuple):
         demoted: The demoted nodes. They are up, but coordinate only keys with no other primary left.
         missing: The nodes that are down, but not demoted yet. Updates of their keys wait.
         modes: The routing mode of each bucket that has one (``mode_of``).
-        nearest: The sites in order of distance, as agreed by the nodes of this site.
+        site_order: The sites in order of distance, as agreed by the nodes of this site.
         unfit: The nodes that refuse writes or are catching up. A site with only such nodes is bypassed.
-        lags: The failback state of each bucket that has stale replicas.
+        failbacks: The failback state of each bucket that has stale replicas.
     """
 
     view: View
@@ -134,9 +134,9 @@ class RoutingInputs(NamedTuple):
     missing: frozenset[NodeId] = frozenset()
     modes: Mapping[bytes, RoutingMode] = {}
     topology: Topology = Topology()
-    nearest: tuple[str, ...] = ()
+    site_order: tuple[str, ...] = ()
     unfit: frozenset[NodeId] = frozenset()
-    lags: Mapping[bytes, FailbackState] = {}
+    failbacks: Mapping[bytes, FailbackState] = {}
 
     def rule(self, bucket: Bucket) -> RoutingRule:
         """Resolve a bucket's mode. With ``updates=one``, its name picks the node, which spreads the load."""
@@ -146,7 +146,7 @@ class RoutingInputs(NamedTuple):
             return RoutingRule(targets)
         rule = RoutingRule(targets, is_anywhere=mode.updates == "anywhere")
         if len(view.site_names) > 1 and (mode.is_local or mode.home):
-            ranks, failback = self.ranks(mode.home), self.lags.get(bucket.name, rule.failback)
+            ranks, failback = self.ranks(mode.home), self.failbacks.get(bucket.name, rule.failback)
             rule = RoutingRule(
                 targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), failback
             )
@@ -156,25 +156,25 @@ class RoutingInputs(NamedTuple):
         # Treat all nodes as one preference list, which starts at a position that the bucket's name picks.
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
         order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
-        leader = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
-        return rule._replace(leader=None if leader == NO_NODE else leader)
+        sole_coordinator = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
+        return rule._replace(sole_coordinator=None if sole_coordinator == NO_NODE else sole_coordinator)
 
     def ranks(self, home: str = "") -> tuple[int, ...]:
         """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
         names = self.view.site_names
         # ``names[0]`` is this node's site. Only the first occurrence of a name counts, so the sorted names
         # rank just the sites that are not listed before them.
-        order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
+        order = [home, *sorted(names)] if home else [names[0], *self.site_order, *sorted(names)]
         return tuple([order.index(names[site]) for site in self.view.sites])
 
     def coordinators(self, rule: RoutingRule) -> Numbers:
         """Return the coordinator of each partition's updates, which is a fallback if no primary is left."""
         nearest = selection.coordinators(rule.targets)
-        if rule.leader is not None:
-            return np.full_like(nearest, rule.leader)
+        if rule.sole_coordinator is not None:
+            return np.full_like(nearest, rule.sole_coordinator)
         return self._best(rule.targets.primaries, rule, nearest)
 
-    def skipped(self, rule: RoutingRule) -> frozenset[NodeId]:
+    def primaries_to_mark_stale(self, rule: RoutingRule) -> frozenset[NodeId]:
         """Return the down or unfit primaries that are bypassed, because a later site serves their keys.
 
         They may miss the writes that the later site acknowledges, so they are marked as stale

@@ -61,7 +61,7 @@ class TouchedKeys:
         # By lagging peer, the length that the log had when the peer began to lag.
         self._since: dict[NodeId, int] = {}
 
-    def follow(self, agreeing: Collection[NodeId], linked: Collection[NodeId]) -> None:
+    def update_peers(self, agreeing: Collection[NodeId], linked: Collection[NodeId]) -> None:
         """Log keys for each connected peer that has confirmed an earlier view, but not the current one.
 
         Args:
@@ -77,19 +77,19 @@ class TouchedKeys:
         if not self._since:
             self._keys = bytearray()
 
-    def note(self, keys: bytes) -> None:
+    def log_keys(self, keys: bytes) -> None:
         """Append keys to the log, 8 bytes each."""
         self._keys += keys
         if len(self._keys) > _BYTES_MAX:
-            # This is safe, because ``among`` reports all keys for a lagging peer that has no position.
+            # This is safe, because all keys count as touched for a lagging peer that has no position.
             self._since, self._keys, self.is_recording = {}, bytearray(), False
 
-    def note_batch(self, batch: columns.Batch) -> None:
+    def log_batch(self, batch: columns.Batch) -> None:
         """Log the keys that this node coordinates in a routed batch."""
         keys = memoryview(batch.digests).cast("Q")[: 2 * batch.count : 2]
-        self.note(array("Q", compress(keys, batch.routing.translate(_IS_COORDINATED))).tobytes())
+        self.log_keys(array("Q", compress(keys, batch.routing.translate(_IS_COORDINATED))).tobytes())
 
-    def among(self, node: NodeId, keys: bytes) -> bytes:
+    def possible_conflicts(self, node: NodeId, keys: bytes) -> bytes:
         """Return those of ``keys`` that this node may have used since a peer last confirmed its view."""
         if node not in self._since:
             # Without a log for a peer that disagrees, any key may have been used.

@@ -149,7 +149,7 @@ class Updates:
             refusals.leave_to_slow_path(batch, stored.taken)
         # This computes the fingerprints that the replicas compare, but no results.
         replica.look(batch, stored)
-        batches.ask(pending, 0)
+        batches.send(pending, 0)
         return pending.is_cross_site
 
     def _uses_hints(self, batch: columns.Batch) -> bool:
@@ -362,7 +362,7 @@ class Updates:
                     commit.failures.update(by_key(rest, unknown))
                 break
             commit.outstanding += 1
-            batches.ask(pending, ticket)
+            batches.send(pending, ticket)
         commit.count()
         return None
 

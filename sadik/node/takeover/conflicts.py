@@ -132,7 +132,7 @@ class EarlierUpdates:
             # Only the nodes of this site, which has the number 0, take part in its scope.
             if view.sites[view.nodes.index(node)] != 0:
                 return False
-            current_epochs = (current.site or current).epochs
+            current_epochs = (current.site_routes or current).epochs
         epoch = routes.for_bucket(bucket).epochs.get(node, 0)
         was_demoted_throughout = is_demoted_epoch(epoch) and epoch == current_epochs.get(node)
         # A demoted node still coordinates as a last resort, unless it is down. An indirect node is running,
@@ -170,7 +170,7 @@ class EarlierUpdates:
         # In a later layout a key may have primaries that the sender does not ask, so all keys conflict.
         if self._batches.view.layout.mark > request.layout:
             return request.keys
-        return self._batches.touched.among(node, request.keys)
+        return self._batches.touched.possible_conflicts(node, request.keys)
 
 
 def needs_validation(
@@ -184,13 +184,13 @@ def needs_validation(
     """
     if (routes := pending.routes) is None or routes is current:
         return False
-    if routes.site is None:
+    if routes.site_routes is None:
         is_in_scope = not in_site
     else:
         is_in_scope = any(_is_in_site_scope(span.bucket, routes) == in_site for span in pending.batch.spans)
     if not is_in_scope:
         return False
-    scope_routes = routes.site if in_site and routes.site else routes
+    scope_routes = routes.site_routes if in_site and routes.site_routes else routes
     first_epoch = scope_routes.epochs.get(me, 0)
     return is_demoted_epoch(first_epoch) or first_epoch != epoch
 

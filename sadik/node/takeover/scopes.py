@@ -336,7 +336,7 @@ class SiteScope(Scope):
         inputs = super()._routing_inputs(situation, state, members)
         self._update_order(situation, members, inputs.demoted)
         return inputs._replace(
-            nearest=self.order.sites, unfit=self._unfit(situation, state), lags=self.failbacks
+            site_order=self.order.sites, unfit=self._unfit(situation, state), failbacks=self.failbacks
         )
 
     def _update_order(

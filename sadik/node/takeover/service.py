@@ -399,7 +399,7 @@ class Takeover:
         # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later. The log must
         # start, and the report must be sent, before `_publish_routes` lets updates use the new routes.
         agreeing = [node for node in self._reports if all(scope.agrees(node) for scope in self._scopes)]
-        self._batches.touched.follow(agreeing, self._reports)
+        self._batches.touched.update_peers(agreeing, self._reports)
         self._send_report(situation)
         self._publish_routes(situation)
         # Validation comes after publishing, because it selects the batches that began under other routes. A

@@ -133,7 +133,7 @@ class SiteFailover:
             return {}
         # Buckets with the same routing rule skip the same primaries, which are expensive to compute.
         rules = {name: inputs.rule(self._buckets.get(name)) for name in inputs.modes}
-        skipped = {rule: inputs.skipped(rule) for rule in set(rules.values())}
+        skipped = {rule: inputs.primaries_to_mark_stale(rule) for rule in set(rules.values())}
         unmarked = {name: skipped[rule].difference(self.marks.get(name, ())) for name, rule in rules.items()}
         return {name: nodes for name, nodes in unmarked.items() if nodes}
 

@@ -150,7 +150,7 @@ def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home
                 assert (await cluster.get(name, b"k", bucket=b"local")).value == b"v"
             node.evictor.exclusions.drop_copies([b"local"])
             await cluster.pass_s(0.2)
-            assert [life.node.batches.routes.site.inputs.unfit for life in cluster.lives.values()] == [
+            assert [life.node.batches.routes.site_routes.inputs.unfit for life in cluster.lives.values()] == [
                 {"n2"}
             ] * 3
 

@@ -20,7 +20,7 @@ from sadik.errors import SadikError
 from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import node_hint
+from sadik.node.coordinator.context_routing import node_hint
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 from tests.commands.nodes import OK, Error, done, serving
 from tests.network import in_virtual_time

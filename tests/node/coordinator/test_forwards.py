@@ -14,7 +14,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import node_hint
+from sadik.node.coordinator.context_routing import node_hint
 from sadik.node.quorums.options import RequestOptions
 from sadik.settings import Address
 from tests.api.resp_node import OK, bulk, command

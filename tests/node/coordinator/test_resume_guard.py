@@ -32,7 +32,7 @@ async def paused(milliseconds=251, nodes="abc", down=""):
 async def test_every_entry_point_detects_a_pause(gap_ms, nodes, is_pause):
     for detect in (
         ResumeGuard.is_holding,
-        lambda resume_guard: resume_guard.holds(list),
+        lambda resume_guard: resume_guard.hold_if_needed(list),
         lambda resume_guard: resume_guard.is_stale("b"),
         lambda resume_guard: resume_guard.has_paused_since(now_ns() - 1),
         lambda resume_guard: resume_guard.on_tick() or resume_guard.is_holding(),
@@ -47,7 +47,7 @@ async def test_every_entry_point_detects_a_pause(gap_ms, nodes, is_pause):
 @in_virtual_time
 async def test_input_waits_for_the_sockets_even_if_the_peers_answer_at_once(nodes, down):
     (resume_guard, peers, batches), resumed = await paused(nodes=nodes, down=down), [1, 2]
-    assert all(resume_guard.holds(resumed.pop) for _ in range(2))
+    assert all(resume_guard.hold_if_needed(resumed.pop) for _ in range(2))
     peers.answer("b")
     await pass_ms(19)
     resume_guard.on_tick()
@@ -103,7 +103,7 @@ async def test_a_probe_that_cannot_be_sent_ends_after_a_tick():
 @in_virtual_time
 async def test_a_stopped_node_holds_nothing():
     (resume_guard, _, _), resumed = await paused(), [1]
-    resume_guard.holds(resumed.pop)
+    resume_guard.hold_if_needed(resumed.pop)
     resume_guard.stop()
     await pass_ms(300)
     assert not resumed

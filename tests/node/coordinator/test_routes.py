@@ -9,7 +9,8 @@ from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.coordinator.key_routing import Routing
+from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs, Topology, mode_of
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes
@@ -131,7 +132,7 @@ def test_the_number_of_nodes_that_coordinate_the_updates_of_a_bucket(updates, co
     [
         ({"down": ["n002"]}, 2, set()),
         ({"down": ["n002"], "unfit": frozenset(["n005"])}, 0, {"n002", "n005"}),
-        ({"lags": {b"0": FailbackState(bypassed=frozenset(["n002", "n005"]))}}, 0, set()),
+        ({"failbacks": {b"0": FailbackState(bypassed=frozenset(["n002", "n005"]))}}, 0, set()),
         ({"down": ["n002", "n005", "n003"], "unfit": frozenset([ME])}, 1, {"n002", "n005", "n003", ME}),
     ],
 )
@@ -139,7 +140,7 @@ def test_the_next_site_by_name_stands_in_for_a_home(facts, site, skipped):
     bucket = bucket_with(n=TWO_EACH, w="local", home="z2")
     choice = choice_of(bucket, THREE_SITES, **facts)
     assert set(choice.coordinators(choice.rule(bucket)) % 3) == {site}
-    assert choice.skipped(choice.rule(bucket)) == skipped
+    assert choice.primaries_to_mark_stale(choice.rule(bucket)) == skipped
 
 
 def test_only_buckets_with_local_writes_follow_the_routes_of_the_site():
@@ -147,11 +148,11 @@ def test_only_buckets_with_local_writes_follow_the_routes_of_the_site():
         bucket_with(n=TWO_EACH, w="local"),
         FailbackState(bypassed=frozenset(["n004"]), is_contested=True),
     )
-    site = Routes(choice_of(local, THREE_SITES, lags={b"0": lag}), avoided=frozenset(["n001"]))
+    site = Routes(choice_of(local, THREE_SITES, failbacks={b"0": lag}), avoided=frozenset(["n001"]))
     for bucket, lagging in ((local, {"n001", "n004"}), (bucket_with(n=TWO_EACH, home="z0"), {"n002"})):
-        routes = Routes(choice_of(bucket, THREE_SITES), avoided=frozenset(["n002"]), site=site)
+        routes = Routes(choice_of(bucket, THREE_SITES), avoided=frozenset(["n002"]), site_routes=site)
         assert (routes.lagging(bucket), routes.update_coordinators(bucket).waits.any()) == (
             lagging,
             bucket is local,
         )
-    assert (routes.has_earlier, routes.relay_sites()) == (True, [0, 0, 0, 0, 1, 2])
+    assert (routes.is_changing_coordinators, routes.relay_sites()) == (True, [0, 0, 0, 0, 1, 2])

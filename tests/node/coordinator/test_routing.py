@@ -48,9 +48,8 @@ def test_the_one_coordinator_of_a_bucket_is_degraded_only_if_all_nodes_are() -> 
             view, bucket = node.batches.view, node.buckets.get(b"0")
 
             def leader(demoted):
-                return RoutingInputs(view, frozenset(demoted), modes={b"0": RoutingMode("one")}).rule(bucket)[
-                    1
-                ]
+                inputs = RoutingInputs(view, frozenset(demoted), modes={b"0": RoutingMode("one")})
+                return inputs.rule(bucket).sole_coordinator
 
             for number, healthy in enumerate(view.nodes):
                 assert leader(set(view.nodes) - {healthy}) == number

@@ -12,33 +12,36 @@ PEERS = "n2", "n3"
 
 def lagging():
     touched = TouchedKeys()
-    touched.follow(PEERS, PEERS)
-    touched.follow(["n3"], PEERS)
+    touched.update_peers(PEERS, PEERS)
+    touched.update_peers(["n3"], PEERS)
     return touched
 
 
 def test_each_node_conflicts_with_the_keys_since_it_began_to_lag():
     touched = lagging()
-    touched.note(A)
-    assert touched.among("n3", A) == b""
-    touched.follow((), PEERS)
-    touched.note(B)
-    assert [touched.among(node, A + B + C) for node in PEERS] == [A + B, B]
-    touched.follow(["n3"], ["n3"])
+    touched.log_keys(A)
+    assert touched.possible_conflicts("n3", A) == b""
+    touched.update_peers((), PEERS)
+    touched.log_keys(B)
+    assert [touched.possible_conflicts(node, A + B + C) for node in PEERS] == [A + B, B]
+    touched.update_peers(["n3"], ["n3"])
     assert not touched.is_recording
-    assert touched.among("n2", C) == C
+    assert touched.possible_conflicts("n2", C) == C
 
 
 def test_all_keys_conflict_once_the_record_overflows():
     touched = lagging()
-    touched.note(A * (1 << 20))
+    touched.log_keys(A * (1 << 20))
     assert touched.is_recording
-    touched.note(A)
-    assert (touched.is_recording, touched.among("n2", B)) == (False, B)
+    touched.log_keys(A)
+    assert (touched.is_recording, touched.possible_conflicts("n2", B)) == (False, B)
 
 
 def test_forwarded_and_refused_operations_touch_nothing():
     touched, batch = lagging(), flight_of((SET, b"a"), (SET, b"b"), (SET, b"c")).batch
     batch.routing[:3] = bytes((columns.OTHER, columns.HERE, columns.END))
-    touched.note_batch(batch)
-    assert touched.among("n2", b"".join(batch.digest(i)[:8] for i in range(3))) == batch.digest(1)[:8]
+    touched.log_batch(batch)
+    assert (
+        touched.possible_conflicts("n2", b"".join(batch.digest(i)[:8] for i in range(3)))
+        == batch.digest(1)[:8]
+    )

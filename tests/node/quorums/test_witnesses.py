@@ -64,7 +64,7 @@ def test_all_nodes_of_a_site_choose_one_witness_whatever_their_own_distances(see
             view = View(1, LAYOUT, me, NAMES, draw_order(rng, site))
             routes = Routes(
                 RoutingInputs(view, modes=modes),
-                site=Routes(RoutingInputs(view, modes=modes, nearest=agreed)),
+                site_routes=Routes(RoutingInputs(view, modes=modes, site_order=agreed)),
             )
             for bucket in buckets:
                 local = routes.local_quorums(bucket)
@@ -118,7 +118,7 @@ def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_com
         up, order = {me, *rng.sample(NAMES, rng.randint(4, 10))}, draw_order(rng, me[0])
         view, modes = View(1, LAYOUT, me, up, order), {b"0": mode} if (mode := mode_of(bucket)) else {}
         responsive = frozenset({me, *rng.sample(sorted(up), len(up) - 1)})
-        choice = RoutingInputs(view, modes=modes, nearest=order)
+        choice = RoutingInputs(view, modes=modes, site_order=order)
         serving = Routes(choice, responsive=responsive, has_run_anti_entropy=has_run_anti_entropy).serving(
             bucket
         )

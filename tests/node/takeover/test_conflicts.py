@@ -39,7 +39,7 @@ class Coordinator:
             quorums=SimpleNamespace(
                 in_flight=[self.pending], deliver=lambda _, runs: self.answered.append(runs)
             ),
-            touched=SimpleNamespace(among=lambda node, keys: keys[:8]),
+            touched=SimpleNamespace(possible_conflicts=lambda node, keys: keys[:8]),
             now_ns=lambda: 100 * MS,
             deadline_ns=lambda: 400 * MS,
         )

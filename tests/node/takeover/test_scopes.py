@@ -37,7 +37,7 @@ def test_only_the_first_member_of_a_site_publishes_its_distances(me):
     scope, others = scope_of(me), sorted({*"abc"} - {me[0]})
     for version, nearest in (1, others), (1, others), (2, others[::-1]):
         order = (me[0], *nearest)
-        assert step(scope, me, nearest=order).nearest == (order if me[1] == "1" else ())
+        assert step(scope, me, nearest=order).site_order == (order if me[1] == "1" else ())
         assert scope.order.version == version * (me[1] == "1")
 
 
@@ -48,8 +48,10 @@ def test_a_member_adopts_the_newest_order_of_its_own_site(newest):
         for name in NAMES
     }
     scope = scope_of("a2")
-    assert step(scope, "a2", told | {newest: {"site_order": SiteOrder(5, ABC)}}, nearest=ACB).nearest == ABC
-    assert step(scope, "a2", told, nearest=ACB).nearest == ABC
+    assert (
+        step(scope, "a2", told | {newest: {"site_order": SiteOrder(5, ABC)}}, nearest=ACB).site_order == ABC
+    )
+    assert step(scope, "a2", told, nearest=ACB).site_order == ABC
 
 
 @pytest.mark.parametrize("other", NAMES[1:])
@@ -61,7 +63,7 @@ def test_the_order_stays_while_any_member_may_lack_writes(fault, other):
         {fault: [other]},
     )
     facts.pop("demoted", None)
-    assert step(scope, "a1", told, nearest=ACB, **facts).nearest == (ABC if other[0] == "a" else ACB)
+    assert step(scope, "a1", told, nearest=ACB, **facts).site_order == (ABC if other[0] == "a" else ACB)
 
 
 def test_a_node_passes_on_the_epochs_of_other_sites_and_hears_of_its_own_demotion():

@@ -189,7 +189,7 @@ class HttpConnection(web.RequestHandler):
         Args:
             is_cancellable: Cancel the request if its client times out later.
         """
-        if is_write and self._connections.resume_guard.holds((resumed := asyncio.Event()).set):
+        if is_write and self._connections.resume_guard.hold_if_needed((resumed := asyncio.Event()).set):
             await resumed.wait()
         if self._has_given_up:
             raise busy("the client disconnected while the node was paused")

@@ -29,8 +29,8 @@ async def ready(request: Request[None]) -> State:
     """Readiness check, without authentication."""
     readiness = request.services.node.readiness
     if not readiness.ready():
-        raise problems.loading(readiness.write_error)
-    reason = readiness.write_error
+        raise problems.loading(readiness.degraded_reason)
+    reason = readiness.degraded_reason
     return {"status": "ready", "trouble": reason} if reason else {"status": "ready"}
 
 

@@ -158,7 +158,7 @@ class Batcher:
         if is_late and self._resume_guard.is_holding():
             for buffer in taken:
                 buffer.owner.read_ahead()
-                self._resume_guard.holds(buffer.owner.wake)
+                self._resume_guard.hold_if_needed(buffer.owner.wake)
             return
         try:
             for _ in range(_ROUNDS_PER_TURN):

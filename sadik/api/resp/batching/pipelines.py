@@ -156,7 +156,7 @@ class Pipelines:
                     round_.buffers.append(client.buffer)
         round_.unanswered = len(round_.buffers)
         # No turn waits for these commands if they may need another site, or a disk.
-        if round_.unanswered and not (self._batches.has_sites or self._batches.meets_cold_records()):
+        if round_.unanswered and not (self._batches.has_sites or self._batches.has_recent_cold_reads()):
             round_.is_awaited = True
             window.on_sent(round_)
 

@@ -20,7 +20,7 @@ from sadik.commands.core.values import NOT_RUN, Encoded, Failure, Reply
 from sadik.errors import WrongType
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
-from sadik.node.coordinator.context_operations import has_siblings
+from sadik.node.coordinator.context_operations import has_value
 
 UNDONE: Final = bytes((columns.AGAIN, columns.LIMIT, columns.CLOCK))
 """Statuses of operations that the batch has not done."""
@@ -134,7 +134,7 @@ class UnfinishedRun:
         if is_lookup and not any(batch.kinds[i] & columns.WRITES for i in step):
             is_hit = batch.status[step.start] == columns.OK
             if batch.kinds[step.start] == columns.CONTEXT_GET:
-                is_hit = has_siblings(batch.value(step.start))
+                is_hit = has_value(batch.value(step.start))
             self.hits += is_hit
             self.misses += not is_hit
         return Encoded(resp.encode_run(batch, step.start, step.stop, self._resp3, self._now_ms))

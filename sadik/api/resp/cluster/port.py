@@ -128,7 +128,7 @@ class ClusterPort:
         strong_bucket = self._strong.buckets.get(bucket)
         order = None if strong_bucket is None else strong_bucket.leader_order
         cache_key = (
-            rule._replace(leader=None),
+            rule._replace(sole_coordinator=None),
             host,
             partition,
             b"" if strong_bucket is None else strong_bucket.order_id,
@@ -172,7 +172,7 @@ class ClusterPort:
     def drop_stale_maps(self) -> None:
         """Drop the cached maps if the view or the set of demoted nodes has changed."""
         routes = self._batches.routes
-        degraded = routes.inputs.demoted, (routes.site or routes).inputs.demoted
+        degraded = routes.inputs.demoted, (routes.site_routes or routes).inputs.demoted
         if routes.view is not self._view or degraded != self._degraded:
             self._view, self._degraded = routes.view, degraded
             self._on_change()

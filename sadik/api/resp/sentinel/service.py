@@ -46,8 +46,8 @@ from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.routing import Routing
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.settings import Address
 

@@ -21,7 +21,7 @@ from sadik.kernels import batch as columns
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.coordinator.context_operations import decode_siblings
 from sadik.node.coordinator.embedded.request_batcher import RequestBatcher
-from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.writes import check_payload, encode_put
 from sadik.node.quorums.options import RequestOptions, parse_options
 

@@ -17,7 +17,7 @@ from sadik.kernels import contexts
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.writes import encode_put
 from sadik.node.quorums.options import RequestOptions
 
