@@ -90,5 +90,5 @@ def routes_of(
     )
     # The tag covers both routing states. The shift keeps equal tags of the two from cancelling out.
     return replace(
-        routes_in(cluster), tag=cluster.agreement.tag ^ (site.agreement.tag >> 1), site=site_routes
+        routes_in(cluster), tag=cluster.agreement.tag ^ (site.agreement.tag >> 1), site_routes=site_routes
     )
