@@ -5,6 +5,19 @@ expiry index and the trees exist only in memory, so the *first scan* after a sta
 the data only once. Three jobs in ``maintenance.py`` advance the same scan at different speeds: ``step``
 slowly and all the time, ``step_first`` until the first scan ends, and ``step_trees`` while the trees are
 incomplete.
+
+``FullScans`` owns the scan. The collector and the trees each record how far they follow it, and other modules
+reset those records to request a new scan:
+
+| state | meaning | set by | cleared by |
+|---|---|---|---|
+| ``collector.is_scanning`` | the scan may continue | ``begin_scan`` | ``end_scan``, ``restart_first_scan`` |
+| ``collector.is_first_scan`` | expiry waits for a scan | a start, a conversion, ``end_scan`` | ``end_scan`` |
+| ``trees.scan`` | the trees have seen all pages of it | ``begin_scan`` | the scan's end, ``rebuild`` |
+| ``trees.is_complete`` | the trees need no scan | the scan's end | ``rebuild`` |
+
+So the trees are complete, or follow this scan, or wait for a new one. The two flags of the collector are
+independent of that and of each other. ``store.trees`` is None on a node that has no replica to compare with.
 """
 
 from __future__ import annotations
@@ -13,6 +26,7 @@ from functools import partial
 from typing import Final
 
 from sadik.node.data.store import Store
+from sadik.node.data.trees import Trees
 from sadik.node.garbage_collection.collector import Collector
 from sadik.storage.full_scan import DigestScan, FullScan
 from sadik.storage.log_engine import LogEngine
@@ -33,38 +47,56 @@ class FullScans:
 
         If this raises ``StorageError``, the page's garbage stays until the next scan.
         """
-        store, collector = self._store, self._collector
-        trees = None if store.trees is None or store.trees.is_complete else store.trees
-        # First subtract flushed buckets from the trees. A write subtracts a flushed record that it can still
-        # read, so the scan must not skip such a record.
+        store, trees = self._store, self._incomplete_trees()
+        # The scan waits while the records of a flushed bucket are being subtracted from the trees' sums. A
+        # record is subtracted only if the scan has passed it, on the assumption that the scan has added it.
+        # But the scan adds no flushed record, so one that it passed now would leave a wrong sum.
         if trees is not None and trees.subtract_step(store.engine, store.cold_reads):
             return True
-        # The first scan always runs to its end, because expiry waits for it. A later scan is restarted if the
-        # trees must be rebuilt.
-        restarts_for_trees = trees is not None and trees.scan is None and not collector.is_first_scan
-        # ``is_scanning`` is False once a scan has ended, or a conversion has restarted the first scan.
-        if self._scan is None or restarts_for_trees or not collector.is_scanning:
-            engine = store.engine
-            self._scan = engine.full_scan() if isinstance(engine, LogEngine) else DigestScan(engine)
-            collector.begin_scan()
-            if trees is not None:
-                trees.begin_scan(self._scan)
+        if self._scan is None or self._needs_new_scan(trees):
+            self._scan = self._begin_scan(trees)
         page = store.cold_reads.in_step(partial(self._scan.next_page, _PAGE_KEYS, _PAGE_BYTES))
-        # If the trees were discarded during the first scan, they have missed its start, and await the next.
+        # Trees that were discarded during the first scan have missed its start, and wait for the next.
         if trees is not None and trees.scan is self._scan:
             trees.add_page(page, store.buckets)
+        # Only None is the end. An empty page means that this step has found no record yet.
         if page is None:
-            collector.end_scan()
-        elif page:
-            collector.prune_page(page)
-        return page is not None
+            self._collector.end_scan()
+            return False
+        if page:
+            self._collector.prune_page(page)
+        return True
 
     def step_first(self) -> bool:
         """Do a ``step`` of the first scan, which restores the expiry times after a restart."""
-        return self._collector.is_first_scan and self.step()
+        if not self._collector.is_first_scan:
+            return False
+        return self.step()
 
     def step_trees(self) -> bool:
         """Do a ``step`` if the Merkle trees need it; False once they are built."""
+        trees = self._incomplete_trees()
+        if trees is None:
+            return False
+        has_more_pages = self.step()
+        # A scan that the trees have not followed ends before they are built, and they need the next one.
+        return has_more_pages or not trees.is_complete
+
+    def _incomplete_trees(self) -> Trees | None:
         trees = self._store.trees
-        # A scan that the trees have not followed can end before they are built, so ask for more steps then.
-        return trees is not None and not trees.is_complete and (self.step() or not trees.is_complete)
+        return None if trees is None or trees.is_complete else trees
+
+    def _needs_new_scan(self, incomplete_trees: Trees | None) -> bool:
+        if not self._collector.is_scanning:
+            return True
+        are_trees_waiting = incomplete_trees is not None and incomplete_trees.scan is None
+        # The trees cannot join a scan midway. The first scan still runs to its end, because expiry needs it.
+        return are_trees_waiting and not self._collector.is_first_scan
+
+    def _begin_scan(self, incomplete_trees: Trees | None) -> FullScan:
+        engine = self._store.engine
+        scan = engine.full_scan() if isinstance(engine, LogEngine) else DigestScan(engine)
+        self._collector.begin_scan()
+        if incomplete_trees is not None:
+            incomplete_trees.begin_scan(scan)
+        return scan

@@ -667,7 +667,7 @@ class Node:
             self.trees.add_bucket(self.engine, bucket)
         # This node lacks nothing if it has switched to its own staged copy. Nor does it if it was paused for
         # a conversion that copies no keys, which is the only kind that sets ``next_generation``.
-        has_copy = bucket.space == before.staged.space
+        has_copy = before.staged is not None and bucket.space == before.staged.space
         had_no_keys = before.conversion is not None and before.conversion.next_generation == bucket.generation
         if not has_copy and not (had_no_keys and before.stops_writes) and self.members.view.me >= 0:
             # This node has missed the conversion's copy, so anti-entropy must fetch the bucket's data.

@@ -106,10 +106,10 @@ class StrongService(Feature):
         # it.
         if name in self.buckets and self._spaces[name] != current.space:
             self._close(name)
-        if current.staged.space > current.space and not current.staged.stamp:
-            # The staged copy has ended (its stamp is 0), but the bucket has not switched to its space. So the
+        if current.staged is None and current.conversion_space_max > current.space:
+            # The staged copy has ended, but the bucket has not switched to its space. So the
             # conversion was cancelled, and the hard state from ``prepare`` is garbage.
-            self._remove_hard_state(current.staged.space)
+            self._remove_hard_state(current.conversion_space_max)
         if not current.properties.consistent:
             return
         if name not in self.buckets:
@@ -335,7 +335,7 @@ class StrongService(Feature):
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
         for name, converted in self._store.buckets.converting.items():
-            if converted.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_strong:
+            if converted.has_prepared_copy and (staged := self._store.buckets.staged_form(name)).is_strong:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()
                 with suppress(StorageError):

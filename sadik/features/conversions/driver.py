@@ -179,7 +179,7 @@ class ConversionDriver:
             timestamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named
         )
         if bucket.conversion:
-            conversion = replace(conversion, uncopied=bucket.conversion.uncopied)
+            conversion = replace(conversion, missed=bucket.conversion.missed)
         # The generation rises although nothing is copied, so that replicas reject what the absent members
         # later send under the old digests.
         if absent and not copies:
@@ -217,12 +217,12 @@ class ConversionDriver:
         # both, so only these replies prove that the bucket is empty.
         if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket was written to during the conversion and is no longer empty")
-        bucket, uncopied = self._buckets.get(name), conversion.uncopied
+        bucket, missed = self._buckets.get(name), conversion.missed
         # Tell the absent members to keep their late writes (`late_writes.py`). A removal does not, so that
         # they discard them.
         if conversion.target and conversion.absent:
-            uncopied = uncopied.extended(bucket.generation, bucket.flushed_at, conversion.absent)
-        return self._advance(name, conversion, ConversionPhase.FILLING, uncopied=uncopied)
+            missed = missed.extended(bucket.generation, bucket.flushed_at, conversion.absent)
+        return self._advance(name, conversion, ConversionPhase.FILLING, missed=missed)
 
     async def _copy(self, name: bytes, conversion: Conversion, flushed_at: int) -> Conversion:
         """Have all members stage a complete copy of a bucket, and switch this node to it."""
@@ -274,9 +274,14 @@ class ConversionDriver:
             replace(conversion, phase=ConversionPhase.SWITCHED),
             0 if target.consistent else flushed_at,
         )
-        metadata = {"conversion": conversion, "generation": conversion.generation, "flushed_at": flushed_at}
         self._buckets.set_properties(
-            name, target, self._store.timestamp_above(0), conversion.named or None, **metadata
+            name,
+            target,
+            self._store.timestamp_above(0),
+            conversion.named or None,
+            conversion=conversion,
+            generation=conversion.generation,
+            flushed_at=flushed_at,
         )
         return conversion
 
@@ -353,13 +358,19 @@ class ConversionDriver:
     async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
         buckets, timestamp = self._buckets, partial(self._store.timestamp_above, 0)
-        metadata = {"generation": conversion.next_generation} if conversion.absent else {}
+        generation = conversion.next_generation if conversion.absent else None
         if (target := conversion.properties) is not None:
             # A strongly consistent bucket has no flush timestamp. The registry resets it on a change of
             # consistency, but not if the generation changes too.
-            if conversion.absent and target.consistent:
-                metadata["flushed_at"] = 0
-            buckets.set_properties(name, target, timestamp(), conversion.named or None, **metadata)
+            flushed_at = 0 if conversion.absent and target.consistent else None
+            buckets.set_properties(
+                name,
+                target,
+                timestamp(),
+                conversion.named or None,
+                generation=generation,
+                flushed_at=flushed_at,
+            )
         else:
             if buckets.get(name).is_strong:
                 # All replicas must drop their records before any replica starts afresh.
@@ -368,7 +379,7 @@ class ConversionDriver:
                 )
             if any(reply.has_records for reply in (await self._propose_phase(name, conversion)).values()):
                 await self._flusher.flush_paused(name)
-            buckets.remove(name, timestamp(), **metadata)
+            buckets.remove(name, timestamp(), generation=generation)
         await self._propose_phase(name, conversion)
 
     async def end(self, name: bytes, conversion: Conversion) -> None:

@@ -43,19 +43,19 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     """
     if before.is_strong or after.conversion is None:
         return
-    uncopied = after.conversion.uncopied
+    missed = after.conversion.missed
     # The generations from `first` to `last` were reached by converting an empty bucket while members were
     # absent. All generations that this node skips must lie in that range. Any other one came from a copy,
     # which includes the writes of all members, or from a removal, whose keys must stay gone.
-    if not uncopied.first <= before.generation < after.generation <= uncopied.last:
+    if not missed.first <= before.generation < after.generation <= missed.last:
         return
-    # A flush during the absence discards the late writes. `uncopied` remembers it even if the bucket has
+    # A flush during the absence discards the late writes. `missed` remembers it even if the bucket has
     # become strongly consistent since, which resets its own flush timestamp to 0.
-    flushed_at, now_ms = max(before.flushed_at, uncopied.flushed_at, after.flushed_at), core.clock.wall_ms()
+    flushed_at, now_ms = max(before.flushed_at, missed.flushed_at, after.flushed_at), core.clock.wall_ms()
     target, count = after, 0
     # An absent member may have acknowledged writes as a fallback, which are only in its hints. The driver has
     # waited for the other members to deliver theirs to all live nodes.
-    for page in _pages(core, before, flushed_at, with_hints=core.id in uncopied.absent):
+    for page in _pages(core, before, flushed_at, with_hints=core.id in missed.absent):
         if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):
             continue
         # The bucket cannot merge the records if it is strongly consistent, or has been so in between, which

@@ -214,9 +214,8 @@ class ConversionParticipant:
         """Record that the staged copy is complete; returns the engine's ticket."""
         assert bucket.conversion is not None
         conversion = replace(bucket.conversion, phase=ConversionPhase.PREPARED)
-        return self._buckets.update(
-            bucket, conversion=conversion, staged=bucket.staged._replace(is_prepared=True)
-        )
+        staged = None if bucket.staged is None else bucket.staged._replace(is_prepared=True)
+        return self._buckets.update(bucket, conversion=conversion, staged=staged)
 
     async def _call(self, name: bytes, timestamp: int, node: NodeId, order: Order) -> ConvertReply:
         return await self.endpoint.call(node, ConvertRequest(name, timestamp, order), lane=BULK)

@@ -1,14 +1,22 @@
 """A bucket's metadata in its three forms: in memory, in the system table, and in gossip.
 
 ``Bucket`` is the form that the request path uses. ``registry.py`` persists it as a ``StoredBucket``, and
-gossips it as a ``GossipedBucket``. A *conversion* changes a bucket's key placement or consistency mode
-(``features/conversions``), and its state is part of this metadata. A *space* is the number under which the
-engine stores a bucket's records. Each flush gives the bucket a new one (``registry.py``).
+gossips it as a ``GossipedBucket``. A *space* is the number under which the engine stores a bucket's records.
+Each flush gives the bucket a new one. A *conversion* changes a bucket's key placement or consistency mode, or
+removes it (``features/conversions``). One node, the *driver*, runs it, and its state is in this metadata.
 
-The structs of this module are stored and sent, so their field names and order must not change.
+The structs of this module are stored and sent, so their encoded field names and order must not change. Older
+Sadik versions reject unknown properties, but ignore other unknown fields. So new metadata that an older
+version can do without is stored beside the properties, and not among them.
 
-Compatibility: older Sadik versions reject unknown properties, but ignore other unknown fields. So new
-metadata that an older version can do without is stored beside the properties, and not among them.
+To add an attribute to ``Bucket``:
+
+1. Add it to ``__init__``, ``__copy__`` and ``bucket.pxd``. That is all for one that lives only in memory.
+2. To persist it, append a field with a default to ``StoredBucket``, and copy it in ``stored_metadata`` and
+   ``loaded_bucket``. Add it to ``BucketChanges`` (``merging.py``), so that the registry can change it.
+3. To gossip it, also append it to ``GossipedBucket`` and ``gossiped_metadata``, and merge it in
+   ``merging.py``. ``ComparedMetadata`` and ``rank_of`` must stay as older versions have them, so each change
+   of the attribute must also raise ``stamp``, or gossip will not notice it.
 
 This module is compiled (``bucket.pxd``).
 """
@@ -24,19 +32,18 @@ from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
-from sadik.members.metadata import NEVER_SET, FieldTimestamps
+from sadik.members.metadata import NEVER_SET, FieldTimestamps, timestamps_or_whole
 from sadik.node.buckets.properties import DEFAULTS, BucketProperties, check_properties
 
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of *spare* buckets, which are internal and hidden from clients.
+"""The name prefix of *spare* buckets, which are hidden from clients (``Conversion.are_keys_in_spare``).
 
-Older versions keep a bucket's keys in one during its conversion. This version uses them only for writes that
-missed a conversion (``features/conversions/late_writes.py``).
+The writes that missed a conversion also use it (``features/conversions/late_writes.py``).
 """
 _COMPARED_FIELDS: Final = 7
-"""The fields of a ``Conversion`` that version 0.4 knows. The later ones are the same in all phases."""
+"""The number of fields of a ``Conversion`` in the gossip digest: those that version 0.4 knows."""
 
 Updates: TypeAlias = Literal["one", "spread"] | None
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
@@ -46,9 +53,11 @@ class ConversionPhase(IntEnum):
     """The progress of a conversion (``features/conversions/driver.py``).
 
     With a copy, the phases are COPYING, PAUSED, PREPARED, SWITCHED and OVER. Without one, they are PAUSED,
-    PREPARED, FILLING and OVER. A cancellation jumps to OVER, or to FILLING while the keys are in a spare
-    bucket (``Conversion.cancelled``). Phases only rise, and the code compares their numbers: a phase above
-    PREPARED means that the outcome is final.
+    PREPARED, FILLING and OVER. A cancellation jumps to OVER. The phase of one conversion only rises, and the
+    code compares the numbers: above PREPARED, the outcome of that conversion is final.
+
+    Conversions that an older version has left unfinished use FILLING differently
+    (``Conversion.are_keys_in_spare``).
     """
 
     COPYING = 0
@@ -58,7 +67,7 @@ class ConversionPhase(IntEnum):
     PREPARED = 2
     """The copy is on all disks. Only the driver may cancel the conversion."""
     FILLING = 3
-    """A bucket without keys gets its new properties, or a bucket is removed. This cannot be cancelled."""
+    """An empty bucket gets its new properties, or a bucket is removed. Only older versions fill it now."""
     SWITCHED = 4
     """The bucket uses its new properties and its copy. Clients wait until all nodes know that."""
     OVER = 5
@@ -101,19 +110,21 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
     They compare field by field. So a later conversion wins, then a later phase, and then a later driver.
 
+    Only the fields up to ``generation`` are in the gossip digest (``_COMPARED_FIELDS``). So a later field,
+    including any new one, may change only together with one of those, or gossip would not notice it.
+
     Attributes:
         stamp: The timestamp that identifies the conversion.
         takeovers: How often the driver has been replaced.
         driver: The node that coordinates the conversion.
-        has_spare: An older Sadik version has copied the keys into a spare bucket, and this is its conversion
-            or the one that completes it (``are_keys_in_spare``).
+        has_spare: An older version began this conversion or the one that it repeats (``are_keys_in_spare``).
         target: The new properties, as JSON. Empty if the bucket is being removed.
         generation: The generation of the staged copy. It is 0 if no keys are copied, because the bucket is
             empty or is being removed.
         absent: The members that take no part. That is possible only if no keys are copied.
         next_generation: The generation that the bucket gets if members are absent, so that replicas reject
             the old digests of those members.
-        uncopied: The latest conversions that went ahead without some members. Each conversion inherits this
+        missed: The latest conversions that went ahead without some members. Each conversion inherits this
             from the previous one, because a member may miss several.
         named: The properties that the change sets. The others keep the values that they have at the switch.
             Empty if an older version began the conversion, which then replaces all properties.
@@ -128,55 +139,58 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     generation: _Number = 0
     absent: tuple[NodeId, ...] = ()
     next_generation: _Number = 0
-    uncopied: MissedConversions = MissedConversions()
+    missed: MissedConversions = MissedConversions()
     named: tuple[str, ...] = ()
 
     @property
     def are_keys_in_spare(self) -> bool:
-        """Whether an older version's conversion has left the bucket's keys only in the spare bucket.
+        """True if an older version's unfinished conversion has left the keys only in the spare bucket.
 
-        That version copies the keys to the spare bucket, empties the original in FILLING, and copies them
-        back. If it was interrupted in FILLING, only the spare has all keys. After an upgrade, the driver then
-        begins a second conversion with ``has_spare``, which builds its staged copy from the spare. So this is
-        True in FILLING, and in the second conversion until its switch (``is_refilled``). A removal has no
-        ``target``, and no keys to keep.
+        That version copies the keys to a hidden *spare* bucket, empties the original in FILLING, and copies
+        them back. If the cluster is upgraded during FILLING, only the spare has all keys. Then:
+
+        1. That conversion stays in FILLING, where clients wait.
+        2. The driver replaces it with a new conversion, which has a later ``stamp`` and ``has_spare``, and
+           builds its staged copy from the spare. Clients wait even during its COPYING.
+        3. If the new conversion is cancelled, it goes to FILLING and not to OVER, which would let clients use
+           the emptied original. That is step 1 again.
         """
-        is_refilled = bool(self.generation) and self.phase < ConversionPhase.FILLING
-        return self.has_spare and bool(self.target) and (is_refilled or self.phase == ConversionPhase.FILLING)
+        is_removal = not self.target
+        if not self.has_spare or is_removal:
+            return False
+        is_copying_from_spare = bool(self.generation) and self.phase <= ConversionPhase.PREPARED
+        return is_copying_from_spare or self.phase == ConversionPhase.FILLING
 
     @property
     def stops_writes(self) -> bool:
-        """Whether client writes must wait: from PAUSED until OVER, and while the keys are in the spare."""
+        """True if client writes must wait: from PAUSED until OVER, and while the keys are in the spare."""
         return self.are_keys_in_spare or ConversionPhase.COPYING < self.phase < ConversionPhase.OVER
 
     @property
     def stops_reads(self) -> bool:
-        """Whether reads must wait, because nodes may disagree on the digests of the keys."""
+        """True if reads must wait, because nodes may disagree on the digests of the keys."""
         return self.stops_writes and (bool(self.generation) or self.phase == ConversionPhase.FILLING)
 
     @property
     def is_switching(self) -> bool:
-        """Whether the switch to a staged copy is committed, but some members may not know it yet."""
+        """True if the switch to a staged copy is committed, but some members may not know it yet."""
         return self.phase == ConversionPhase.SWITCHED and bool(self.generation)
 
     def is_ahead_at(self, node: NodeId) -> bool:
-        """Whether a node may have the new properties a round trip before the others.
+        """True if a node may have the new properties a round trip before the others.
 
         In FILLING, the driver applies the properties first, and then announces them.
         """
         return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
 
     def cancelled(self) -> Conversion:
-        """Return the state after a cancellation.
-
-        While the keys are in the spare bucket, OVER would let clients use the emptied original. FILLING keeps
-        them waiting, and makes the driver begin the copy again.
-        """
+        """Return the state after a cancellation: OVER, except while ``are_keys_in_spare``."""
         phase = ConversionPhase.FILLING if self.are_keys_in_spare else ConversionPhase.OVER
         return msgspec.structs.replace(self, phase=phase)
 
     @property
     def properties(self) -> BucketProperties | None:
+        """The decoded ``target``; None for a removal."""
         return msgspec.json.decode(self.target, type=BucketProperties) if self.target else None
 
 
@@ -184,57 +198,64 @@ class StagedCopy(NamedTuple):
     """This node's copy of a bucket under the digests of the next generation, built during a conversion.
 
     Attributes:
-        space: The engine's space for the copy. It stays recorded after the copy has ended, because startup
-            takes records in any higher space for a lost flush (``lost_flushes.py``). Suppose that a bucket in
-            space 5 has a cancelled copy in space 7. Without this number, a restart would move the bucket to
-            that partial copy.
-        stamp: The timestamp of its conversion; 0 once the copy has ended.
+        space: The engine's space for the copy.
+        stamp: The timestamp of its conversion, which is never 0.
         is_prepared: The copy is complete, and on disk.
     """
 
     space: int
-    stamp: int = 0
+    stamp: int
     is_prepared: bool = False
-
-
-NO_COPY: Final = StagedCopy(0)
 
 
 class Bucket:
     """A bucket's metadata in memory, as the request path uses it.
 
-    Attributes:
+    Constant:
         prefix: ``length | bucket``, the first part of the name of every record in it.
+        hasher: The cluster's hash function; None for BLAKE3.
+
+    Persisted and gossiped. Only ``BucketRegistry`` changes these:
+        properties: The settings that users choose.
         flushed_at: The flush timestamp. Values with a timestamp at or below it are hidden.
-        space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
-        stored: The bucket has an entry in the system table.
         stamp: The timestamp of the last change of any property; 0 for the defaults.
         timestamps: The timestamps of the individual properties (``merging.py``).
         resized: ``Layout.mark`` of the layout that last changed N; 0 if none has.
-        newest: An upper bound of the timestamps that this node has written to it since its start.
-            ``BucketRegistry.newest_before_start`` bounds the earlier ones.
-        rule: The encoded placement of its keys (``KeyPlacement.rule``).
-        hasher: The cluster's hash function; None for BLAKE3.
-        is_strong: It is strongly consistent (the property ``consistent``). Its space then never changes, and
-            its flush timestamp is 0.
         life: How often it has stopped being strongly consistent. Among metadata with equal ``life``, the
             strongly consistent side wins a merge.
         is_removed: It was removed, and no client has written to it since.
         conversion: Its latest conversion, which may be over.
         generation: The number of conversions that have copied its keys, or have gone ahead without some
             members. Each generation has other digests.
-        staged: This node's staged copy. If there is none, its ``stamp`` is 0.
-        is_sealed: A conversion is copying its last changes, or has done so. Even forwarded commands wait,
-            because the copy would lack their writes.
-        is_held: This node has briefly paused the writes of its clients.
-        is_write_throttled: It is a cache, and this node evicts more slowly than clients write.
-        is_paused: Client writes wait, because of ``is_held``, ``is_write_throttled``, or the end of a
-            conversion.
+
+    Persisted, but different on each node. Only ``BucketRegistry`` changes these, too:
+        stored: The bucket has an entry in the system table.
+        space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
+        staged: This node's staged copy, while a conversion builds one.
+        conversion_space_max: The space of its latest staged copy, even after that has ended. A new generation
+            raises it to the node's highest space. It is 0 before either. Startup takes records in a higher
+            space for a lost flush (``lost_flushes.py``). Suppose that a bucket in space 5 has a cancelled
+            copy in space 7. Without this number, a restart would move the bucket to that partial copy.
+
+    Derived by the setter of ``properties``, so that compiled modules need no lookup:
+        n, lww: The properties of these names.
+        ttl_ms: The property, or -1 for none.
+        evicts: The property ``evict`` is on.
+
+    Derived by ``BucketCatalog._update_indexes`` when the bucket is loaded or stored. Until then they have
+    their defaults or their previous values, whatever ``properties`` says:
+        rule: The encoded placement of its keys (``KeyPlacement.rule``).
+        is_strong: The property ``consistent`` is on. A flush then keeps its space, and ``flushed_at`` is 0.
         is_undecided: It has none of ``updates``, ``together`` and ``w=local``, which determine who
             coordinates its updates. So a transaction on keys of several partitions gives it ``updates=one``.
-            This is unrelated to the quorum of an operation.
-        n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup. ``ttl_ms``
-            is -1 for none.
+        is_paused: Client writes wait, because of ``is_held``, ``is_write_throttled`` or ``stops_writes``.
+
+    In memory only, and set by other services:
+        is_held: This node has briefly paused the writes of its clients. Call ``update_pause`` after a change.
+        is_write_throttled: This cache evicts more slowly than clients write. Call ``update_pause``, too.
+        is_sealed: A conversion is copying its last changes, or has done so. Even forwarded commands wait,
+            because the copy would lack their writes. The catalog clears it when ``staged`` ends.
+        newest: An upper bound of the timestamps that this node has written to it since its start.
         hits, misses: The numbers of keys that reads at this node have found, and have not found.
     """
 
@@ -247,39 +268,51 @@ class Bucket:
         stored: bool,
         hasher: Hasher | None,
     ) -> None:
-        self.name, self.prefix, self.rule = name, bytes([len(name)]) + name, b""
-        self.space, self.flushed_at, self.stored, self.hasher = space, flushed_at, stored, hasher
+        self.name = name
+        self.prefix = bytes([len(name)]) + name
+        self.hasher = hasher
+
         self.properties = properties
-        self.stamp = self.resized = self.newest = self.life = self.generation = self.hits = self.misses = 0
-        self.is_strong = self.is_removed = self.is_held = self.is_paused = self.is_write_throttled = (
-            self.is_sealed
-        ) = False
-        self.is_undecided = True
+        self.flushed_at = flushed_at
+        self.stamp = self.resized = self.life = self.generation = 0
+        self.timestamps = NEVER_SET
+        self.is_removed = False
         self.conversion: Conversion | None = None
-        self.staged, self.timestamps = NO_COPY, NEVER_SET
+
+        self.stored = stored
+        self.space = space
+        self.staged: StagedCopy | None = None
+        self.conversion_space_max = 0
+
+        self.rule = b""
+        self.is_strong = self.is_paused = False
+        self.is_undecided = True
+
+        self.is_held = self.is_write_throttled = self.is_sealed = False
+        self.newest = self.hits = self.misses = 0
 
     def __copy__(self) -> Bucket:
+        # The compiled class has no ``__dict__`` to copy.
         other = Bucket(self.name, self.space, self.flushed_at, self._properties, self.stored, self.hasher)
-        other.rule, other.stamp, other.resized, other.newest = (
-            self.rule,
-            self.stamp,
-            self.resized,
-            self.newest,
-        )
-        other.life, other.generation, other.hits, other.misses = (
-            self.life,
-            self.generation,
-            self.hits,
-            self.misses,
-        )
-        other.is_strong, other.is_removed, other.is_held = self.is_strong, self.is_removed, self.is_held
-        other.is_paused, other.is_write_throttled, other.is_sealed = (
-            self.is_paused,
-            self.is_write_throttled,
-            self.is_sealed,
-        )
-        other.is_undecided, other.conversion, other.staged = self.is_undecided, self.conversion, self.staged
+        other.stamp = self.stamp
         other.timestamps = self.timestamps
+        other.resized = self.resized
+        other.life = self.life
+        other.is_removed = self.is_removed
+        other.conversion = self.conversion
+        other.generation = self.generation
+        other.staged = self.staged
+        other.conversion_space_max = self.conversion_space_max
+        other.rule = self.rule
+        other.is_strong = self.is_strong
+        other.is_undecided = self.is_undecided
+        other.is_paused = self.is_paused
+        other.is_held = self.is_held
+        other.is_write_throttled = self.is_write_throttled
+        other.is_sealed = self.is_sealed
+        other.newest = self.newest
+        other.hits = self.hits
+        other.misses = self.misses
         return other
 
     @property
@@ -289,7 +322,9 @@ class Bucket:
     @properties.setter
     def properties(self, properties: BucketProperties) -> None:
         self._properties = properties
-        self.n, self.lww, self.evicts = properties.n, properties.lww, properties.evict is True
+        self.n = properties.n
+        self.lww = properties.lww
+        self.evicts = properties.evict is True
         self.ttl_ms = -1 if properties.ttl_ms is None else properties.ttl_ms
 
     @property
@@ -298,20 +333,22 @@ class Bucket:
 
     @property
     def stops_writes(self) -> bool:
-        """Whether a conversion holds back all writes."""
         return self.conversion is not None and self.conversion.stops_writes
 
     def has_staged(self, timestamp: int) -> bool:
         """Return True if this node holds a staged copy for the conversion with this timestamp."""
-        return self.staged.stamp == timestamp
+        return self.staged is not None and self.staged.stamp == timestamp
+
+    @property
+    def has_prepared_copy(self) -> bool:
+        return self.staged is not None and self.staged.is_prepared
 
     @property
     def is_converting(self) -> bool:
-        """Whether a conversion of this bucket is in progress."""
         return self.conversion is not None and self.conversion.phase != ConversionPhase.OVER
 
     def owns_space(self, space: int) -> bool:
-        """Whether a space holds this bucket's keys or their elements."""
+        """Return True if a space holds this bucket's keys or their elements."""
         return space & ~ELEMENTS == self.space
 
 
@@ -319,8 +356,7 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
     """A bucket's metadata in the system table.
 
     Attributes:
-        space: The space, or once a copy was staged, (space, generation, copy). Older versions reject the
-            latter form, as they must: they would not find the keys, or would take the copy for a lost flush.
+        space: The space alone, or a triple (``_encoded_space``).
         truncate_before: The flush timestamp.
     """
 
@@ -376,17 +412,18 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
 
 def gossiped_metadata(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
-    non_default = None if properties == DEFAULTS else properties
-    newer_fields = (
-        updates,
-        bucket.life,
-        bucket.is_removed,
-        bucket.conversion,
-        bucket.generation,
-        bucket.timestamps,
-    )
     return GossipedBucket(
-        bucket.name, bucket.flushed_at, bucket.stamp, non_default, bucket.resized, *newer_fields
+        name=bucket.name,
+        flushed_at=bucket.flushed_at,
+        stamp=bucket.stamp,
+        properties=None if properties == DEFAULTS else properties,
+        resized=bucket.resized,
+        updates=updates,
+        life=bucket.life,
+        is_removed=bucket.is_removed,
+        conversion=bucket.conversion,
+        generation=bucket.generation,
+        timestamps=bucket.timestamps,
     )
 
 
@@ -434,17 +471,54 @@ def check_gossiped(entry: GossipedBucket) -> None:
 
 def stored_metadata(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
-    # A bucket that never had a copy keeps the plain number, which older versions can read. That form has no
-    # generation, but loses none: whenever the generation rises, `BucketRegistry.update` sets `staged.space`.
-    space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
-    newer_fields = (
-        updates,
-        bucket.life,
-        bucket.is_removed,
-        bucket.conversion,
-        bucket.timestamps if bucket.stamp else None,
+    return StoredBucket(
+        space=_encoded_space(bucket),
+        truncate_before=bucket.flushed_at,
+        properties=properties,
+        stamp=bucket.stamp,
+        resized=bucket.resized,
+        updates=updates,
+        life=bucket.life,
+        is_removed=bucket.is_removed,
+        conversion=bucket.conversion,
+        timestamps=bucket.timestamps if bucket.stamp else None,
     )
-    return StoredBucket(space, bucket.flushed_at, properties, bucket.stamp, bucket.resized, *newer_fields)
+
+
+def _encoded_space(bucket: Bucket) -> int | tuple[int, int, StagedCopy]:
+    """Return the space alone, or after any copy or new generation, (space, generation, staged copy).
+
+    Older versions reject the triple, as they must: they would not find the keys, or would take the copy for a
+    lost flush. Without a staged copy, its place is taken by ``conversion_space_max`` with the stamp 0.
+    """
+    if not bucket.conversion_space_max:
+        return bucket.space
+    return bucket.space, bucket.generation, bucket.staged or StagedCopy(bucket.conversion_space_max, stamp=0)
+
+
+def loaded_bucket(
+    name: bytes, stored: StoredBucket, initial_properties: BucketProperties, hasher: Hasher | None
+) -> Bucket:
+    """The reverse of ``stored_metadata``. ``initial_properties`` are those of a new bucket of this name."""
+    properties = with_updates(stored.properties, stored.updates)
+    if isinstance(stored.space, int):
+        space, generation, staged = stored.space, 0, StagedCopy(space=0, stamp=0)
+    else:
+        space, generation, staged = stored.space
+    bucket = Bucket(name, space, stored.truncate_before, properties, stored=True, hasher=hasher)
+    bucket.generation = generation
+    bucket.staged = staged if staged.stamp else None
+    bucket.conversion_space_max = staged.space
+    bucket.stamp = stored.stamp
+    if not stored.stamp and properties != initial_properties:
+        # An old entry has no timestamp. Its changed properties must still win over the defaults.
+        bucket.stamp = 1
+    bucket.timestamps = timestamps_or_whole(stored.timestamps, bucket.stamp, is_removed=stored.is_removed)
+    bucket.resized = stored.resized
+    bucket.life = stored.life
+    bucket.is_removed = stored.is_removed
+    bucket.conversion = stored.conversion
+    return bucket
 
 
 def spare_of(name: bytes) -> bytes:

@@ -1,8 +1,8 @@
 """The in-memory catalog of a node's buckets: lookup by name, and indexes by property.
 
-This is the read side of ``BucketRegistry`` (``registry.py``), which extends this class with changes,
-persistence and gossip. The indexes let the request path and background work find, for example, the paused
-buckets without visiting all buckets.
+``BucketRegistry`` (``registry.py``) extends this class with changes, persistence and gossip. The catalog
+sets only the attributes of a ``Bucket`` that are derived from others. Its indexes let the request path and
+background work find, for example, the paused buckets without visiting all buckets.
 
 A *space* is the number under which the engine stores a bucket's records since its last flush. A *staged copy*
 holds a bucket's records under their new digests while a conversion (``features/conversions``) is in progress.
@@ -17,6 +17,7 @@ from typing import Final
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest
 from sadik.kernels import digest
+from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX, Bucket, compared_metadata
@@ -40,7 +41,9 @@ class BucketCatalog:
         slow_path_only: By name, the buckets that the fast path must not serve: paused ones, and those with a
             resolver.
         caches: By name, the buckets with ``evict``.
-        on_caches: Called after the metadata of a cache has changed.
+        on_caches: Called after the metadata of a cache has changed, but before ``is_paused`` is refreshed.
+        on_use: The local replica reports accesses to a cache here, and eviction listens. The arguments are
+            the bucket, the keys' digests, whether some are written, and whether another replica sent them.
     """
 
     def __init__(self, placement: KeyPlacement) -> None:
@@ -52,6 +55,7 @@ class BucketCatalog:
         self._export = b""
         # The cache of `distinct_properties`; None when it must be computed again.
         self._distinct_properties: set[BucketProperties] | None = set()
+        # The registry removes a space from this when it retires it.
         self._by_space: dict[int, Bucket] = {}
         self.by_name: dict[bytes, Bucket] = {}
         self.paused: dict[bytes, Bucket] = {}
@@ -61,6 +65,7 @@ class BucketCatalog:
         self.slow_path_only: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
         self.on_caches: Listeners[[]] = Listeners()
+        self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
 
     def get(self, name: bytes) -> Bucket:
         """Return a bucket by its name. An unknown one has the default properties, and is not stored.
@@ -76,7 +81,7 @@ class BucketCatalog:
             if not 1 <= len(name) <= 255:
                 raise InvalidRequest(f"invalid bucket name: expected 1 to 255 bytes, got {len(name)}")
             # Do not cache it: reading many buckets that do not exist must not grow the memory.
-            bucket = self._make(name, 0, 0, self.initial_properties(name), stored=False)
+            bucket = self._make(name, 0, self.initial_properties(name), stored=False)
             if bucket.properties is not DEFAULTS:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
@@ -135,15 +140,16 @@ class BucketCatalog:
         bucket = self.by_name[name]
         target = bucket.conversion.properties if bucket.conversion else None
         assert target is not None
-        staged = self._make(name, bucket.staged.space, 0, target, stored=True)
+        assert bucket.staged is not None
+        staged = self._make(name, bucket.staged.space, target, stored=True)
         staged.rule = self._placement.rule(bucket.prefix, target, bucket.generation + 1)
         staged.is_strong = bool(target.consistent)
         return staged
 
     def staged_spaces(self) -> list[int]:
-        """The spaces of staged copies. Their records belong to no bucket yet."""
-        copies = [bucket.staged for bucket in self.converting.values() if bucket.staged.stamp]
-        return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
+        """The spaces of the keys and of the elements of staged copies, which belong to no bucket yet."""
+        spaces = [bucket.staged.space for bucket in self.converting.values() if bucket.staged is not None]
+        return [part for space in spaces for part in (space, space | ELEMENTS)]
 
     def update_pause(self, bucket: Bucket) -> None:
         """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed.
@@ -169,11 +175,12 @@ class BucketCatalog:
         bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
         bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
         # A sealed bucket runs no commands, because its staged copy would miss their writes. The SEAL step of
-        # a conversion sets the flag in memory only, and it stays set while that copy exists (`stamp` is not
-        # 0). A prepared copy is on disk, so it seals the bucket after a restart too: the other nodes may have
-        # switched to the new digests by then.
-        bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
-        if self._placement.note(bucket.prefix, properties, bucket.generation):
+        # a conversion sets the flag in memory only, and it stays set while that copy exists. A prepared copy
+        # is on disk, so it seals the bucket after a restart too: the other nodes may have switched to the new
+        # digests by then.
+        bucket.is_sealed = bucket.has_prepared_copy or (bucket.is_sealed and bucket.staged is not None)
+        have_rules_changed = self._placement.note(bucket.prefix, properties, bucket.generation)
+        if have_rules_changed:
             self.placement_rules = self._placement.rules()
         # This only adds. `BucketRegistry.update` discards the cache when properties are replaced.
         if self._distinct_properties is not None:
@@ -187,10 +194,9 @@ class BucketCatalog:
             self.on_caches()
         self.update_pause(bucket)
 
-    def _make(
-        self, name: bytes, space: int, flushed_at: int, properties: BucketProperties, *, stored: bool
-    ) -> Bucket:
-        return Bucket(name, space, flushed_at, properties, stored, self.hasher)
+    def _make(self, name: bytes, space: int, properties: BucketProperties, *, stored: bool) -> Bucket:
+        """Make a bucket that was never flushed, and is in no index."""
+        return Bucket(name, space, 0, properties, stored, self.hasher)
 
 
 def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:

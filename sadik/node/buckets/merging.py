@@ -1,36 +1,61 @@
 """Changes and merges a bucket's properties as a map of last-write-wins registers (``members/metadata.py``).
 
 ``registry.py`` calls this for local changes and for gossip. Each property is one field with its own
-timestamp. Two fields need more, because changing them moves data. They have an *epoch*, which takes
-precedence over the timestamp:
+timestamp. Two fields need more, because changing them moves data. They have an *epoch*: a counter of
+such moves, which takes precedence over the timestamp.
 
 - The placement properties form a single field, because a conversion changes them together. Its epoch is the
   bucket's ``generation`` (how often its keys got new digests) and ``life`` (how often it has stopped being
   strongly consistent). If these are equal, the strongly consistent side wins.
-- The epoch of N is the layout that last changed it.
+- The epoch of N is ``resized``, the mark of the layout that last changed it.
 
 With timestamps alone, a later change on a node that has missed the conversion or the layout could win. The
 properties would then point to digests or replicas that no longer hold the data.
+
+Older versions reject ``updates=one`` and ``spread``, so these values are gossiped beside the properties.
+``split_updates`` takes them out, and ``with_updates`` puts them back.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from sadik.causality import resolvers
 from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
-from sadik.node.buckets.bucket import GossipedBucket, rank_of, split_updates, with_updates
+from sadik.node.buckets.bucket import (
+    Conversion,
+    GossipedBucket,
+    StagedCopy,
+    rank_of,
+    split_updates,
+    with_updates,
+)
 from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
 
 _PLACEMENT: Final = "placement"
 _REMOVED: Final = "is_removed"
-# The properties that keep their value if a change leaves them unset.
-_STICKY: Final = ("slots", "consistent", "together")
+# Sticky properties keep their value if a change leaves them unset. `partition` is sticky too, but is no flag.
+_STICKY_FLAGS: Final = ("slots", "consistent", "together")
 _ORDINARY_PROPERTIES: Final = tuple(name for name in asdict(DEFAULTS) if name not in PLACEMENT_PROPERTIES)
+
+
+class BucketChanges(TypedDict, total=False):
+    """New values for some attributes of a ``Bucket``, as ``BucketRegistry.update`` takes them."""
+
+    properties: BucketProperties
+    flushed_at: int
+    stamp: int
+    timestamps: FieldTimestamps
+    resized: int
+    life: int
+    is_removed: bool
+    conversion: Conversion
+    generation: int
+    staged: StagedCopy | None
 
 
 def fields_of(names: Iterable[str]) -> set[str]:
@@ -62,7 +87,7 @@ def with_sticky_properties(known: BucketProperties, properties: BucketProperties
     A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
     partition.
     """
-    kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY}
+    kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY_FLAGS}
     if properties.consistent and not known.consistent and not properties.tags:
         kept["slots"] = True
     kept["partition"] = known.partition
@@ -75,6 +100,8 @@ def with_sticky_properties(known: BucketProperties, properties: BucketProperties
         properties = replace(properties, eviction=msgspec.UNSET)
     if not properties.together:
         properties = replace(properties, partition=msgspec.UNSET)
+    # A bucket that has `updates=one` may change to `w=local`, which drops it. A change that asks for both at
+    # once keeps both here, so that `check_properties` rejects it.
     if properties.together or known.updates == "one":
         properties = without_single_coordinator(properties)
     return properties
@@ -93,7 +120,9 @@ def normalized(properties: BucketProperties) -> BucketProperties:
 def without_single_coordinator(properties: BucketProperties) -> BucketProperties:
     """Drop ``updates=one`` or ``spread`` if the partition or the site determines the coordinator."""
     is_decided = properties.together or (properties.w == "local" and properties.updates == "one")
-    return split_updates(properties)[0] if is_decided else properties
+    if is_decided:
+        properties, _ = split_updates(properties)
+    return properties
 
 
 def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, list[str]]:
@@ -114,31 +143,35 @@ def with_fields_from(
     return _properties_of(_values_of(current) | taken)
 
 
-def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> dict[str, Any]:
+def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> BucketChanges:
     """Merge another node's metadata of a bucket. Returns the attributes of ``Bucket`` to set, if any."""
     if remote.timestamps is None:
         # An older version sends no timestamps per field, so one side wins as a whole.
         return _attributes_of(remote) if rank_of(remote) > rank_of(local) else {}
     timestamp, timestamps, values = merge_versions(_version_of(local), _version_of(remote), _resolve)
-    attributes = {
-        "stamp": timestamp,
-        "timestamps": timestamps,
-        "properties": _properties_of(values),
-        "is_removed": values[_REMOVED],
-        "resized": max(local.resized, remote.resized),
-        # The generation comes first, as in the epoch of the placement.
-        "life": max((side.generation, side.life) for side in (local, remote))[1],
-    }
-    return {} if attributes == _attributes_of(local) else attributes
+    # The generation comes first, as in the epoch of the placement.
+    _, life = max((side.generation, side.life) for side in (local, remote))
+    merged = BucketChanges(
+        stamp=timestamp,
+        timestamps=timestamps,
+        properties=_properties_of(values),
+        is_removed=values[_REMOVED],
+        resized=max(local.resized, remote.resized),
+        life=life,
+    )
+    return {} if merged == _attributes_of(local) else merged
 
 
-def _attributes_of(entry: GossipedBucket) -> dict[str, Any]:
-    attributes = {name: getattr(entry, name) for name in ("stamp", "is_removed", "resized", "life")}
-    timestamps = timestamps_or_whole(entry.timestamps, entry.stamp, is_removed=entry.is_removed)
-    return attributes | {
-        "timestamps": timestamps,
-        "properties": with_updates(entry.properties, entry.updates),
-    }
+def _attributes_of(entry: GossipedBucket) -> BucketChanges:
+    """Return one side's values of the attributes that ``merged_attributes`` merges."""
+    return BucketChanges(
+        stamp=entry.stamp,
+        timestamps=timestamps_or_whole(entry.timestamps, entry.stamp, is_removed=entry.is_removed),
+        properties=with_updates(entry.properties, entry.updates),
+        is_removed=entry.is_removed,
+        resized=entry.resized,
+        life=entry.life,
+    )
 
 
 def _version_of(entry: GossipedBucket) -> RecordVersion:

@@ -1,8 +1,8 @@
 """The bucket registry: each bucket's properties, flush timestamp and space, persisted and gossiped.
 
 A bucket exists from its first write on. Its metadata (``bucket.py``) is one small value in the engine's
-system table, which is written to the same log as the data, and in order with it. A flush (FLUSHDB, here also
-called *truncation*) changes two numbers:
+system table, which is written to the same log as the data. A flush (FLUSHDB, here also called *truncation*)
+changes two numbers:
 
 - The *flush timestamp* (``flushed_at``) hides every value that is not newer.
 - The *space* is the number under which the engine stores and counts the bucket's keys since the flush. The
@@ -11,10 +11,19 @@ called *truncation*) changes two numbers:
 Gossip shares all metadata except the space. The greater of two flush timestamps wins, and properties are
 merged field by field (``merging.py``). ``catalog.py`` has the lookups and indexes.
 
-A method that changes a bucket returns a *ticket*, with which its caller can wait for the fsync. If the engine
-rejects the write, the bucket is rolled back in memory. A *conversion* (``features/conversions``) builds a
-*staged copy* of a bucket in another space, and then *switches* the bucket to that copy by raising its
-``generation``.
+A change of the properties advances two kinds of timestamps, which must stay in step:
+
+- ``timestamps`` has one per field, and decides a merge field by field.
+- ``stamp`` is one for the whole bucket, and is at least as great as each of those. Older versions merge by
+  it. It is in the gossip digest and ``timestamps`` is not, so each change must raise it (``_next_stamp``).
+  Only ``resize`` raises neither: the layout's mark orders that change, and is in the digest too.
+
+A *conversion* (``features/conversions``) builds a *staged copy* of a bucket in another space, and then
+*switches* the bucket to that copy by raising its ``generation``.
+
+Every change has the same three steps. It sets the attributes in memory. It stores the bucket, or rolls it
+back if the engine rejects the write. Only then does it retire spaces and notify listeners, because that
+cannot be undone. It returns a *ticket*, with which the caller can wait for the fsync.
 """
 
 from __future__ import annotations
@@ -22,35 +31,33 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from copy import copy
-from typing import Any, Final
+from typing import Final, Unpack
 
 import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
-from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
-from sadik.members.metadata import FieldTimestamps, timestamps_or_whole
+from sadik.members.metadata import FieldTimestamps
 from sadik.members.persistence import reading
 from sadik.node.buckets import merging
 from sadik.node.buckets.bucket import ELEMENTS as ELEMENTS
+from sadik.node.buckets.bucket import Bucket as Bucket
 from sadik.node.buckets.bucket import (
-    NO_COPY,
     Conversion,
     ConversionPhase,
     GossipedBucket,
-    StagedCopy,
     StoredBucket,
     check_gossiped,
     gossiped_metadata,
+    loaded_bucket,
     stored_metadata,
-    with_updates,
 )
-from sadik.node.buckets.bucket import Bucket as Bucket
 from sadik.node.buckets.catalog import BucketCatalog
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.lost_flushes import recover_lost_flushes
+from sadik.node.buckets.merging import BucketChanges
 from sadik.node.buckets.properties import BucketProperties as BucketProperties
 from sadik.node.buckets.properties import check_properties as check_properties
 from sadik.node.buckets.resolving import Resolvers
@@ -63,6 +70,8 @@ BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
+_PERSISTED: Final = (*BucketChanges.__annotations__, "space", "conversion_space_max")
+"""The attributes of a ``Bucket`` that are rolled back after a failed write."""
 
 
 class BucketRegistry(BucketCatalog):
@@ -72,12 +81,10 @@ class BucketRegistry(BucketCatalog):
         on_change: Called with a bucket's name after its metadata has changed, locally or through gossip.
         on_resize: Called after a bucket's N has changed.
         before_switch: Called with a bucket before and after a change of generation, before that is stored. An
-            exception prevents the switch.
+            exception prevents the switch. A switch that fails is retried, so listeners must be repeatable.
         on_switch: Called with the old and the new state of a bucket, after its generation has changed.
         retire: Retires the former space of a flushed bucket with the given N, immediately or soon.
         retiring: The former spaces that the engine has not retired yet.
-        on_use: Reports accesses to a cache. It is called with the bucket, the digests of the keys, whether
-            some are written, and whether they come from another replica.
         resolvers: Reduces siblings to one value.
         newest_before_start: Returns a timestamp that no value from before this start exceeds. By default it
             is above all timestamps.
@@ -101,9 +108,9 @@ class BucketRegistry(BucketCatalog):
         self.before_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.retire = retire or (lambda space, n: engine.retire(space))
-        self.retiring, self.newest_before_start = retiring, newest_before_start
+        self.retiring = retiring
+        self.newest_before_start = newest_before_start
         self._engine = engine
-        self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
         self.resolvers = Resolvers(node)
         self._space_last = 0
         self._load()
@@ -111,56 +118,46 @@ class BucketRegistry(BucketCatalog):
 
     def _load(self) -> None:
         """Read all buckets from the system table."""
-        for name, value in self._engine.system_items():
-            if not name.startswith(_PREFIX):
+        for entry_name, value in self._engine.system_items():
+            if not entry_name.startswith(_PREFIX):
                 continue
             with reading(self.name):
                 stored = msgspec.json.decode(value, type=StoredBucket)
                 check_properties(stored.properties)
-            properties = with_updates(stored.properties, stored.updates)
-            space, generation, staged = (
-                (stored.space, 0, NO_COPY) if isinstance(stored.space, int) else stored.space
+            name = entry_name.removeprefix(_PREFIX)
+            bucket = self.by_name[name] = loaded_bucket(
+                name, stored, self.initial_properties(name), self.hasher
             )
-            bucket = self._make(name[len(_PREFIX) :], space, stored.truncate_before, properties, stored=True)
-            bucket.generation, bucket.staged = generation, staged
-            # An entry without a timestamp ranks above the defaults if its properties were ever changed.
-            bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
-            bucket.timestamps = timestamps_or_whole(
-                stored.timestamps, bucket.stamp, is_removed=stored.is_removed
-            )
-            bucket.resized, bucket.life = stored.resized, stored.life
-            bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
-            self.by_name[bucket.name] = bucket
             self._update_indexes(bucket)
-            self._space_last = max(self._space_last, space, staged.space)
+            self._space_last = max(self._space_last, bucket.space, bucket.conversion_space_max)
 
     def _recover_spaces(self) -> None:
         """Redo the flushes that a power failure has lost, and tell the engine which spaces are live."""
-        engine, orphans = self._engine, self._orphan_spaces()
+        with_records = {space & ~ELEMENTS for space in self._engine.spaces()}
+        self._space_last = max([self._space_last, *with_records])
+        orphans = self._orphans_among(with_records)
+        # Once the flushes are redone, the remaining orphans hold only flushed data.
+        kept_orphans: set[int] = set()
         try:
-            for bucket in recover_lost_flushes(engine, orphans, self.get):
+            for bucket in recover_lost_flushes(self._engine, orphans, self.get):
                 self.store(bucket)
                 self.by_name[bucket.name] = bucket
         except StorageError as error:
             log.warning(
                 "cannot replay a flush lost in a power failure; flushed keys remain visible: %s", error
             )
-        else:
-            # The remaining orphans hold flushed data. After an error they all stay live instead, so that
-            # compaction keeps their records until a later start can store the entries.
-            orphans = set()
-        live = [*(bucket.space for bucket in self.by_name.values()), *orphans, *self.staged_spaces()]
-        engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
+            # Compaction must keep their records, until a later start can store the entries.
+            kept_orphans = orphans
+        live = [*(bucket.space for bucket in self.by_name.values()), *kept_orphans]
+        self._engine.declare_spaces([*live, *(space | ELEMENTS for space in live), *self.staged_spaces()])
 
-    def _orphan_spaces(self) -> set[int]:
-        """Return the spaces that have records but no bucket, perhaps because the bucket's entry was lost."""
+    def _orphans_among(self, spaces: set[int]) -> set[int]:
+        """Return the spaces that belong to no bucket, perhaps because the bucket's entry was lost."""
         live = {bucket.space for bucket in self.by_name.values()}
-        known = {space & ~ELEMENTS for space in self._engine.spaces()}
-        self._space_last = max([self._space_last, *known])
         # Spaces are allocated in ascending order, so one below all live spaces counts as flushed. The result
         # may still include flushed spaces, which `recover_lost_flushes` tells apart.
         oldest = min(live, default=0)
-        return {space for space in known if space > oldest and space not in live}
+        return {space for space in spaces if space > oldest and space not in live}
 
     def for_write(self, name: bytes) -> Bucket:
         """Return a bucket for a client's write. A new bucket is persisted first.
@@ -173,10 +170,14 @@ class BucketRegistry(BucketCatalog):
         self.check_bucket_limit(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
-            # The write lists the bucket again. The timestamps rise only just above the removal, so that any
-            # later change or removal on another node wins over this.
-            timestamps = bucket.timestamps.with_change(["is_removed"], 0)
-            self.update(bucket, stamp=bucket.stamp + 1, timestamps=timestamps, is_removed=False)
+            # The write lists the bucket again. With the timestamp 0, both timestamps rise only just above the
+            # removal, so that any later change or removal on another node wins over this.
+            self.update(
+                bucket,
+                is_removed=False,
+                stamp=_next_stamp(bucket, timestamp=0),
+                timestamps=bucket.timestamps.with_change(["is_removed"], timestamp=0),
+            )
         return bucket
 
     def check_bucket_limit(self, name: bytes) -> None:
@@ -213,11 +214,7 @@ class BucketRegistry(BucketCatalog):
         before = copy(bucket)
         bucket.flushed_at = max(bucket.flushed_at, timestamp)
         bucket.space = self.next_space()
-        try:
-            ticket = self.store(bucket)
-        except BaseException:
-            bucket.flushed_at, bucket.space = before.flushed_at, before.space
-            raise
+        ticket = self._store_or_roll_back(bucket, before)
         self._retire_spaces(before)
         self.on_change(name)
         return ticket
@@ -242,16 +239,12 @@ class BucketRegistry(BucketCatalog):
         bucket = self.get(name)
         if timestamp <= bucket.flushed_at or bucket.is_strong:
             return 0
-        # These two bound the timestamps written since this start, and those written before it.
-        if not bucket.stored or timestamp >= max(bucket.newest, self.newest_before_start()):
+        newest_since_start = bucket.newest
+        if not bucket.stored or timestamp >= max(newest_since_start, self.newest_before_start()):
             return self.truncate(name, timestamp)
-        previous = bucket.flushed_at
+        before = copy(bucket)
         bucket.flushed_at = timestamp
-        try:
-            ticket = self.store(bucket)
-        except BaseException:
-            bucket.flushed_at = previous
-            raise
+        ticket = self._store_or_roll_back(bucket, before)
         self.on_change(name)
         return ticket
 
@@ -261,14 +254,19 @@ class BucketRegistry(BucketCatalog):
         properties: BucketProperties,
         timestamp: int = 0,
         named: Collection[str] | None = None,
-        **attributes: Any,
+        *,
+        conversion: Conversion | None = None,
+        generation: int | None = None,
+        flushed_at: int | None = None,
     ) -> int:
-        """Change properties, and further ``attributes`` in the same write; returns the engine's ticket.
+        """Change a bucket's properties; returns the engine's ticket.
 
         Args:
             timestamp: The timestamp of the change. It is raised above that of the previous change if
                 necessary.
-            named: The properties to take from ``properties``; by default all.
+            named: The properties to take from ``properties``. By default these are all of them, except for a
+                key placement that stays the same.
+            conversion, generation, flushed_at: New values that a conversion stores in the same write.
         Raises:
             InvalidRequest: A property out of range.
             LimitReached, StorageError: As ``for_write``.
@@ -279,31 +277,43 @@ class BucketRegistry(BucketCatalog):
         if named is None:
             named = merging.named_properties(bucket.properties, properties)
         fields = merging.fields_of(named)
-        properties, overruled = merging.without_conflicts(
-            merging.with_fields_from(bucket.properties, properties, fields)
+        properties = merging.with_fields_from(bucket.properties, properties, fields)
+        # The *overruled* properties were reset, because they conflict with the changed ones.
+        properties, overruled = merging.without_conflicts(properties)
+        changes = BucketChanges(
+            properties=properties,
+            stamp=_next_stamp(bucket, timestamp),
+            timestamps=bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled),
         )
-        attributes["timestamps"] = bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled)
-        # A merge prefers the strongly consistent side at equal `life`. So without this increment, gossip
-        # would undo a change back to eventual consistency.
-        attributes["life"] = bucket.life + (bucket.is_strong and not properties.consistent)
-        return self.update(
-            bucket, properties=properties, stamp=max(timestamp, bucket.stamp + 1), **attributes
-        )
+        if bucket.is_strong and not properties.consistent:
+            # A merge prefers the strongly consistent side at equal `life`, so gossip would undo this change.
+            changes["life"] = bucket.life + 1
+        if conversion is not None:
+            changes["conversion"] = conversion
+        if generation is not None:
+            changes["generation"] = generation
+        if flushed_at is not None:
+            changes["flushed_at"] = flushed_at
+        return self.update(bucket, **changes)
 
     def with_sticky_properties(self, name: bytes, properties: BucketProperties) -> BucketProperties:
         """Fill in the properties that keep their values if a change of this bucket leaves them unset."""
         return merging.with_sticky_properties(self.get(name).properties, properties)
 
-    def remove(self, name: bytes, timestamp: int, **attributes: Any) -> int:
+    def remove(self, name: bytes, timestamp: int, *, generation: int | None = None) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.
 
         Its flush timestamp stays, because other nodes may still send old values.
         """
         bucket = self.for_merge(name)
-        timestamp = max(timestamp, bucket.stamp + 1)
-        attributes["timestamps"] = FieldTimestamps.whole(timestamp, begins_incarnation=True)
+        stamp = _next_stamp(bucket, timestamp)
         return self.update(
-            bucket, properties=self.initial_properties(name), stamp=timestamp, is_removed=True, **attributes
+            bucket,
+            properties=self.initial_properties(name),
+            is_removed=True,
+            stamp=stamp,
+            timestamps=FieldTimestamps.whole(stamp, begins_incarnation=True),
+            generation=bucket.generation if generation is None else generation,
         )
 
     def convert(self, name: bytes, conversion: Conversion) -> int:
@@ -329,62 +339,71 @@ class BucketRegistry(BucketCatalog):
             resized=mark,
         )
 
-    def update(self, bucket: Bucket, **attributes: Any) -> int:
-        """Set attributes of a stored bucket, persist it, and notify listeners; returns the engine's ticket.
+    def update(self, bucket: Bucket, **changes: Unpack[BucketChanges]) -> int:
+        """Change the metadata of a stored bucket, and notify listeners; returns the engine's ticket.
 
-        A new ``generation`` switches the bucket to its staged copy, or to an empty space if that copy is
-        incomplete. If persisting fails, the bucket is rolled back.
+        The bucket's records follow its metadata:
+
+        - A new ``generation`` switches it to its staged copy, or to an empty space.
+        - A new consistency mode in the same generation empties it.
+        - A staged copy is discarded if its conversion has ended without a switch.
         """
         before = copy(bucket)
-        if is_switched := attributes.get("generation", bucket.generation) != bucket.generation:
-            # The listener runs while the old records are still readable, so that it can save the writes that
-            # only this node has (`features/conversions/late_writes.py`).
-            after = _set_attributes(copy(bucket), attributes)
-            after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
-            self.before_switch(before, after)
-        _set_attributes(bucket, attributes)
-        properties = bucket.properties
-        is_strong = bool(properties.consistent)
-        conversion, staged = bucket.conversion, before.staged
-        if is_switched:
-            # A node that has missed the copy, or a further conversion, has no records with the new digests.
-            # It starts with an empty space, and is repaired from the other replicas.
-            is_complete = staged.is_prepared and bucket.generation == before.generation + 1
-            bucket.space = staged.space if is_complete else self.next_space()
-            # This is no copy, only a record of the highest space so far. It must not be 0, because
-            # `stored_metadata` would then leave out the generation.
-            bucket.staged = StagedCopy(self._space_last)
-        elif is_strong != before.is_strong or (is_strong and bucket.life != before.life):
-            # The consistency mode has changed without a copy, or this node has missed a change to eventual
-            # consistency and back. A new space hides earlier writes, because all replicas must start the new
-            # mode without records.
-            bucket.space, bucket.flushed_at = self.next_space(), 0
-        # A staged copy ends with the switch, or when its conversion is cancelled or replaced.
-        if conversion and (
-            conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
-        ):
-            bucket.staged = StagedCopy(bucket.staged.space)
-        try:
-            ticket = self.store(bucket)
-        except BaseException:
-            for name in (*attributes, "space", "flushed_at", "staged"):
-                setattr(bucket, name, getattr(before, name))
-            raise
-        # Discard a staged copy that has ended without becoming the bucket. Spaces are retired only after the
-        # metadata is stored, because that cannot be rolled back.
-        if staged.stamp and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
-            self._engine.retire(staged.space)
-            self._engine.retire(staged.space | ELEMENTS)
+        is_switch = changes.get("generation", bucket.generation) != bucket.generation
+        if is_switch:
+            self._notify_before_switch(before, changes)
+
+        _set_attributes(bucket, changes)
+        if bucket.staged is not None:
+            bucket.conversion_space_max = bucket.staged.space
+        if is_switch:
+            self._switch_space(bucket, before)
+        elif _has_new_consistency(bucket, before):
+            # All replicas must start the new mode without records, so a new space hides the earlier writes.
+            bucket.space = self.next_space()
+            bucket.flushed_at = 0
+        if not _is_staged_copy_needed(bucket):
+            bucket.staged = None
+
+        ticket = self._store_or_roll_back(bucket, before)
+
+        self._retire_discarded_copy(bucket, before)
         if bucket.space != before.space:
             self._retire_spaces(before)
-        if is_switched:
+        if is_switch:
             self.on_switch(before, bucket)
-        if properties.n != before.properties.n:
+        if bucket.properties.n != before.properties.n:
             self.on_resize()
-        if properties != before.properties:
+        if bucket.properties != before.properties:
             self._distinct_properties = None
         self.on_change(bucket.name)
         return ticket
+
+    def _notify_before_switch(self, before: Bucket, changes: BucketChanges) -> None:
+        """Let listeners save the writes that only this node has, while the old records are still readable."""
+        after = copy(before)
+        _set_attributes(after, changes)
+        after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
+        self.before_switch(before, after)
+
+    def _switch_space(self, bucket: Bucket, before: Bucket) -> None:
+        """Give a bucket the space for its new generation."""
+        staged = before.staged
+        if staged is not None and staged.is_prepared and bucket.generation == before.generation + 1:
+            bucket.space = staged.space
+        else:
+            # This node has missed the copy, or a further conversion, so it has no records with the new
+            # digests. It starts with an empty space, and is repaired from the other replicas.
+            bucket.space = self.next_space()
+        bucket.staged = None
+        bucket.conversion_space_max = self._space_last
+
+    def _retire_discarded_copy(self, bucket: Bucket, before: Bucket) -> None:
+        """Retire the spaces of a staged copy that has ended without becoming the bucket."""
+        staged = before.staged
+        if staged is not None and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
+            self._engine.retire(staged.space)
+            self._engine.retire(staged.space | ELEMENTS)
 
     # Gossip.
 
@@ -425,27 +444,30 @@ class BucketRegistry(BucketCatalog):
 
     def _merge_entry(self, entry: GossipedBucket) -> bool:
         """Merge one bucket's properties, generation, conversion and flush timestamp; True if any was new."""
-        changed = not self.get(entry.name).stored
+        is_new_bucket = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        attributes = merging.merged_attributes(gossiped_metadata(bucket), entry)
+        changes = merging.merged_attributes(gossiped_metadata(bucket), entry)
         # A new generation replaces the flush timestamp, and may lower it: a bucket that has become strongly
         # consistent has 0. For the same reason, the flush timestamp of an older generation is ignored below.
         if entry.generation > bucket.generation:
-            attributes |= {"generation": entry.generation, "flushed_at": entry.flushed_at}
+            changes["generation"] = entry.generation
+            changes["flushed_at"] = entry.flushed_at
         if entry.conversion is not None and (
             bucket.conversion is None or entry.conversion > bucket.conversion
         ):
-            attributes["conversion"] = entry.conversion
-        if attributes:
-            self.update(bucket, **attributes)
-        if (
+            changes["conversion"] = entry.conversion
+        if changes:
+            self.update(bucket, **changes)
+        has_missed_flush = (
             entry.flushed_at > bucket.flushed_at
             and not bucket.is_strong
             and entry.generation == bucket.generation
-        ):
+        )
+        if has_missed_flush:
             self.advance_flushed_at(entry.name, entry.flushed_at)
-            changed = True
-        return changed or bool(attributes)
+        return is_new_bucket or bool(changes) or has_missed_flush
+
+    # Storage.
 
     def next_space(self) -> int:
         """Allocate an unused space."""
@@ -459,8 +481,35 @@ class BucketRegistry(BucketCatalog):
         self._update_indexes(bucket)
         return ticket
 
+    def _store_or_roll_back(self, bucket: Bucket, before: Bucket) -> int:
+        try:
+            return self.store(bucket)
+        except BaseException:
+            for name in _PERSISTED:
+                setattr(bucket, name, getattr(before, name))
+            raise
 
-def _set_attributes(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:
-    for name, value in attributes.items():
+
+def _set_attributes(bucket: Bucket, changes: BucketChanges) -> None:
+    for name, value in changes.items():
         setattr(bucket, name, value)
-    return bucket
+
+
+def _next_stamp(bucket: Bucket, timestamp: int) -> int:
+    """Return the ``stamp`` after a change: the change's timestamp, but always above the previous one."""
+    return max(timestamp, bucket.stamp + 1)
+
+
+def _has_new_consistency(bucket: Bucket, before: Bucket) -> bool:
+    """Return True if the mode has changed, or this node has missed a change to eventual and back."""
+    # `bucket.is_strong` is not refreshed until the bucket is stored.
+    is_strong = bool(bucket.properties.consistent)
+    return is_strong != before.is_strong or (is_strong and bucket.life != before.life)
+
+
+def _is_staged_copy_needed(bucket: Bucket) -> bool:
+    """Return False once the copy's conversion has switched, was cancelled, or was replaced by another."""
+    conversion = bucket.conversion
+    if conversion is None:
+        return True
+    return conversion.phase <= ConversionPhase.PREPARED and bucket.has_staged(conversion.stamp)

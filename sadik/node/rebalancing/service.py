@@ -186,7 +186,7 @@ class RebalancingService(BackgroundWorker):
         if self._oldest_view() < self._first_view:
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
-        if any(bucket.staged.is_prepared for bucket in self._buckets.converting.values()):
+        if any(bucket.has_prepared_copy for bucket in self._buckets.converting.values()):
             # The conversion's staged copy is on the old replicas, and may still replace the bucket.
             self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
             return _POLL_S

@@ -68,7 +68,7 @@ class Replica:
 
     def staged(self):
         """The live values of each key in the staged copy."""
-        entries = self.store.engine.scan(b"", LAST_DIGEST, 10_000, 1 << 30, self.bucket.staged.space)
+        entries = self.store.engine.scan(b"", LAST_DIGEST, 10_000, 1 << 30, self.bucket.conversion_space_max)
         return {entry.name[len(self.bucket.prefix) + 2 :]: payloads(entry.value) for entry in entries}
 
     # The participant's collaborators.
@@ -95,7 +95,7 @@ class Replica:
         return reply if isinstance(reply, bytes) else await reply
 
     async def on_disk(self, ticket):
-        self.events.append("sync prepared" if self.bucket.staged.is_prepared else "sync")
+        self.events.append("sync prepared" if self.bucket.has_prepared_copy else "sync")
 
     def count(self, worked_ns, size=0, *, share_min):
         self.events.append("sent bytes" if size else "worked")
