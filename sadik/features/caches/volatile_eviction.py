@@ -97,7 +97,7 @@ def _evictable(
         # unreadable record, the key is simply not evicted.
         with suppress(Unread, SadikError):
             # ``ONE_NODE`` asks for the coordinator of the key's updates. None means that it is this node.
-            if replication.route(bucket, key, ONE_NODE, DEFAULT, is_sent=False) is not None:
+            if replication.route(bucket, key, ONE_NODE, DEFAULT, is_forwarded=False) is not None:
                 continue
             record = transaction.key(key)
             if not (record.stored and is_volatile(record.stored, record.flushed_at, record.now_ms)):
