@@ -75,7 +75,9 @@ def layout_shortages(
     gains: list[_Gain] = []
     for properties, amounts in together:
         for name, amount in amounts.items():
-            spread[name] = Amount(spread[name].records - amount.records, spread[name].size - amount.size)
+            spread[name] = Amount(
+                spread[name].records - amount.records, spread[name].stored_bytes - amount.stored_bytes
+            )
         before, after = (
             {layout.names[number] for number in owners_of(layout, properties.n)[properties.partition or 0]}
             for layout in (plan.before, plan.after)
@@ -122,7 +124,7 @@ def _mean_gains(
     """Yield the data of new partitions at the mean size. ``held`` and ``gained`` count partitions."""
     replicas = max(1, sum(held.get(name, 0) for name in amounts))
     records = sum(amount.records for amount in amounts.values()) / replicas
-    size = sum(amount.size for amount in amounts.values()) / replicas
+    size = sum(amount.stored_bytes for amount in amounts.values()) / replicas
     for name, count in gained.items():
         yield name, count * records, count * size
 

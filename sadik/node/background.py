@@ -27,7 +27,7 @@ log = logging.getLogger("sadik.background")
 
 _Result = TypeVar("_Result")
 
-_PAUSES: Final = Backoff(1000, 60_000)
+_RETRY_WAITS: Final = Backoff(1000, 60_000)
 """The wait before a failed job is retried: one second at first, and at most a minute."""
 
 
@@ -42,7 +42,7 @@ class BackgroundJob:
         idle_s: The wait after a step that has found nothing more to do.
         throttle: The throttle, which sets the sleep between two steps.
         step_bytes: The bytes that one step moves, for a throttle with a rate limit.
-        part_done: Returns the progress from 0 to 1, if operators should see it.
+        fraction_done: Returns the progress from 0 to 1, if operators should see it.
     """
 
     name: str
@@ -50,12 +50,15 @@ class BackgroundJob:
     idle_s: float
     throttle: Throttle
     step_bytes: int = 0
-    part_done: Callable[[], float] | None = None
+    fraction_done: Callable[[], float] | None = None
 
 
 @dataclass(slots=True)
-class JobStatus:
-    """The counters of one job since the node's start. ``seconds`` counts working time, and not waits."""
+class WorkerStatus:
+    """The counters of one worker since the node's start. Operators see every worker as a "job".
+
+    Only jobs count ``steps`` and ``seconds``, which is their working time without waits.
+    """
 
     name: str
     steps: int = 0
@@ -72,17 +75,19 @@ class WorkProgress(NamedTuple):
     left_ms: int | None = None
 
     @classmethod
-    def of(cls, name: str, part: float, taken_ns: int) -> WorkProgress:
+    def of(cls, name: str, fraction: float, taken_ns: int) -> WorkProgress:
         """Estimate the progress of work from the fraction that is done, and the time that it took."""
-        part = min(max(part, 0.0), 0.99)
-        return cls(name, int(100 * part), int(taken_ns * (1 - part) / part / 1e6) if part else None)
+        fraction = min(max(fraction, 0.0), 0.99)
+        return cls(
+            name, int(100 * fraction), int(taken_ns * (1 - fraction) / fraction / 1e6) if fraction else None
+        )
 
 
 class BackgroundWorker(ABC):
     """A loop that runs from ``start`` to ``stop``, or until it has nothing more to do."""
 
     def __init__(self, name: str) -> None:
-        self.status = JobStatus(name)
+        self.status = WorkerStatus(name)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -113,7 +118,8 @@ class BackgroundWorker(ABC):
             except Exception as error:
                 # Catch everything: a loop that ended would silently leave its work undone forever.
                 self.status.errors += 1
-                self.status.last_error, pause_s = str(error), self._on_error(error)
+                self.status.last_error = str(error)
+                pause_s = self._on_error(error)
                 # Log a traceback for a bug, but not for a disk or network error.
                 trace = None if isinstance(error, SadikError | OSError) else error
                 text = "job %s failed, trying again in %.0f s: %s"
@@ -130,16 +136,18 @@ class _JobWorker(BackgroundWorker):
         self._busy_since_ns: int | None = None
 
     def progress(self) -> list[WorkProgress]:
-        if self._job.part_done is None or self._busy_since_ns is None:
+        if self._job.fraction_done is None or self._busy_since_ns is None:
             return []
-        return [WorkProgress.of(self._job.name, self._job.part_done(), self._now_ns() - self._busy_since_ns)]
+        return [
+            WorkProgress.of(self._job.name, self._job.fraction_done(), self._now_ns() - self._busy_since_ns)
+        ]
 
     async def _run(self) -> None:
         job, status = self._job, self.status
         while True:
             started_ns = self._now_ns()
             try:
-                more = self._cold_reads.run_step(job.step)
+                has_more = self._cold_reads.run_step(job.step)
             except ColdRead as cold:
                 job.throttle.count(self._now_ns() - started_ns)
                 await result_of(partial(self._cold_reads.fetch, cold))
@@ -148,12 +156,16 @@ class _JobWorker(BackgroundWorker):
             status.steps += 1
             status.seconds += took_ns / 1e9
             self._failures = 0
-            self._busy_since_ns = (self._busy_since_ns or started_ns) if more else None
-            await (job.throttle.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
+            if has_more:
+                self._busy_since_ns = self._busy_since_ns or started_ns
+                await job.throttle.rest(took_ns, job.step_bytes)
+            else:
+                self._busy_since_ns = None
+                await asyncio.sleep(job.idle_s)
 
     def _on_error(self, error: Exception) -> float:
         self._failures += 1
-        return _PAUSES.after(self._failures) / 1000
+        return _RETRY_WAITS.after(self._failures) / 1000
 
 
 class BackgroundRunner:
@@ -169,8 +181,8 @@ class BackgroundRunner:
         self._workers.append(worker)
         worker.start()
 
-    def statistics(self) -> list[JobStatus]:
-        """One entry per worker, in order of start. Only jobs count steps and seconds."""
+    def statistics(self) -> list[WorkerStatus]:
+        """One entry per worker, in order of start."""
         return [worker.status for worker in self._workers]
 
     def progress(self) -> list[WorkProgress]:
@@ -198,7 +210,10 @@ async def wait_all(work: Iterable[Awaitable[_Result]]) -> list[_Result]:
 
 
 async def read_cached(cold_reads: ColdReads, read: Callable[[], _Result]) -> _Result:
-    """Repeat a read until its data is in the page cache. No other task runs between that and the return."""
+    """Repeat a read until its data is in the page cache. No other task runs between that and the return.
+
+    After ``WAITS_MAX`` attempts, it reads once more and blocks the event loop if the data is still cold.
+    """
     for _ in range(WAITS_MAX):
         try:
             return cold_reads.attempt(read)

@@ -3,9 +3,9 @@
 A backup that is copied over an existing directory leaves the newer segments in place. Their writes, deletes
 and flushes would win, so the node would serve the state that the operator wanted to undo.
 
-A backup marks each node's directory with a ``FROM-BACKUP`` file that contains a text. The first start
-truncates that file after the check. That start adds segments of its own, and may crash before it removes the
-file, so the check must not run twice.
+A backup marks each node's directory with a ``FROM-BACKUP`` file. While that file is not empty, the directory
+has not been checked. The first start truncates it after the check. That start adds segments of its own, and
+may crash before it removes the file, so the check must not run twice.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ def check_location(files: Files, directory: str) -> None:
     for name in files.names(directory):
         if not name.startswith(_PROCESS_PREFIX) and files.exists(f"{directory}/{name}/{FROM_BACKUP}"):
             # A backup names the directory of a node's further process ``<node>~<number>``.
-            _, is_process, number = name.partition("~")
+            _, tilde, number = name.partition("~")
             remedy = (
                 f"it must be the subdirectory {_PROCESS_PREFIX}{number} of the node's directory"
-                if is_process
+                if tilde
                 else f"move {directory} away, and rename the copy to {directory}"
             )
             raise WrongFormat(
@@ -58,7 +58,7 @@ def check_location(files: Files, directory: str) -> None:
 
 
 def is_unchecked(files: Files, directory: str) -> bool:
-    """Whether a directory comes from a backup, and no node has started on it yet. Raises OSError."""
+    """Return True if a directory comes from a backup, and no node has started on it yet. Raises OSError."""
     if not files.exists(path := f"{directory}/{FROM_BACKUP}"):
         return False
     with closing(files.open(path)) as file:
@@ -96,8 +96,9 @@ def _leftovers(files: Files, log: str) -> list[str]:
     """The files of a log that are not from a backup. The engine reports a missing or damaged manifest."""
     if (manifest := read_manifest(files, log)) is None:
         return []
+    # A manifest's generation counts its rewrites, and a backup always has the first. A later one belongs to
+    # the existing log, whose manifest `cp -n` and `rsync -u` keep.
     if manifest.generation != FIRST_GENERATION:
-        # `cp -n` and `rsync -u` keep the manifest of the existing log.
         return [MANIFEST_FILE]
     listed = {segment_name(segment.header.number) for segment in manifest.segments}
     return [name for name in files.names(log) if segment_number(name) is not None and name not in listed]

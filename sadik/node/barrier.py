@@ -1,7 +1,7 @@
 """A drain barrier: it establishes that no earlier request, message or hinted value is still in flight.
 
 An old value that arrives after its tombstone was purged would bring deleted data back. So tombstone purging,
-eviction, range removals and bucket pauses each need some of these guarantees:
+eviction, the removal of ranges of elements, and bucket pauses each need some of these guarantees:
 
 - ``requests_ended`` waits until the requests that exist now have finished.
 - ``probe`` sends a ``Probe`` to other nodes on every *lane* (one of the FIFO channels between two nodes), so
@@ -37,14 +37,15 @@ class Probe(Packed, frozen=True, tag=2):
     """A barrier message, ordered after all earlier ones on its lane. A node with hinted values rejects it.
 
     Attributes:
-        without: Hints for the node with this name are ignored.
+        without: The hints for the node with this name are ignored, or with ``ALL_ABSENT`` those for all
+            disconnected nodes. If it is empty, all hints count.
     """
 
     without: str = ""
 
 
 class _ProbeRequest(Packed, frozen=True):
-    """The envelope of an EVICT message (``features/caches``), in which a probe travels."""
+    """The envelope of an EVICT message (``features/caches``), whose field ``order`` is a probe."""
 
     order: Probe
 
@@ -67,7 +68,7 @@ class Barrier:
         # Drains are numbered. A caller can reuse the last successful one if that began after its own call,
         # and covered the same nodes and hints.
         self._drains_begun = self._last_successful_drain = 0
-        self._drained_nodes: Collection[NodeId] = ()
+        self._drained_nodes: frozenset[NodeId] = frozenset()
         self._drained_without = ""
 
     def track(self, work: Work) -> None:
@@ -98,7 +99,7 @@ class Barrier:
         begun = self._drains_begun
         async with self._draining:
             # A drain that ignored no hints ("") is stricter than any other, and so covers it.
-            is_covered = {*others} <= {*self._drained_nodes} and self._drained_without in ("", without)
+            is_covered = self._drained_nodes.issuperset(others) and self._drained_without in ("", without)
             if self._last_successful_drain > begun and is_covered:
                 return
             self._drains_begun += 1
@@ -106,7 +107,7 @@ class Barrier:
                 raise Unavailable(f"node {self._peers.node} timed out waiting for in-flight requests")
             await self.probe(others, timeout_ms, without)
             self._last_successful_drain = self._drains_begun
-            self._drained_nodes, self._drained_without = others, without
+            self._drained_nodes, self._drained_without = frozenset(others), without
 
     async def probe(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once all of this node's earlier messages to ``others`` have arrived.
@@ -136,15 +137,17 @@ class Barrier:
     def check_hints(self, without: str = "") -> None:
         """Raise ``Unavailable`` if this node has hinted version sets to deliver, except to ``without``.
 
-        Key-only hints do not count, because they read their record only when they are delivered.
+        Key-only hints are harmless, because they read their record only when they are delivered. But the
+        store does not know whose hints have values. So once any hint has one, all nodes with hints count.
         """
-        # ``waiting`` has the nodes for which hints are stored. ``has_sets`` does not say whose hints have
-        # values, so all of them count. ``node_of`` maps each process of a node to that node's name.
-        if self._hints.has_sets and any(
-            self._peers.is_up(owner) if without == ALL_ABSENT else node_of(owner) != without
-            for owner in self._hints.waiting
-        ):
+        if self._hints.has_sets and not all(self._is_ignored(node, without) for node in self._hints.waiting):
             raise Unavailable(f"node {self._peers.node} still has hints to deliver")
+
+    def _is_ignored(self, target: NodeId, without: str) -> bool:
+        """Return True if ``without`` excuses the hints for a node, or for a process of that node."""
+        if without == ALL_ABSENT:
+            return not self._peers.is_up(target)
+        return node_of(target) == without
 
 
 async def _ended(sources: Sequence[Work], timeout_ms: int) -> bool:

@@ -20,17 +20,17 @@ class ClusterState:
 
     Attributes:
         stored: The values that were read at startup.
-        is_started: The sync service is running.
+        is_started: The sync service is running. ``Node.start`` sets this.
     """
 
     def __init__(self, engine: Engine, sync: SyncService, clock: Clock) -> None:
         self.stored = stored_cluster_state(engine)
         self.is_started = False
         self._engine, self._sync, self._clock = engine, sync, clock
-        # The engine's number for the last write of a layout, by which its fsync can be awaited.
+        # The engine's number for the last write of a committed or staged layout, to await its fsync.
         self._layout_ticket = 0
 
-    def store(self, name: str, data: bytes) -> None:
+    def save(self, name: str, data: bytes) -> None:
         """Store a value. ``members/persistence.py`` has most names; ALIVE is when this node last ran.
 
         A committed or staged layout also starts an fsync. Other values are synced along with the data.
@@ -47,5 +47,5 @@ class ClusterState:
                 self._sync.sync_soon()
 
     async def sync_layout(self) -> None:
-        """Wait until the layout that was stored last is on disk."""
+        """Wait until the committed or staged layout that was stored last is on disk."""
         await self._sync.on_disk(self._layout_ticket)

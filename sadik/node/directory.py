@@ -15,7 +15,7 @@ from sadik.node.identity import (
     FROM_BACKUP,
     IdentityRecord,
     check_stored_state,
-    copy_to_engine,
+    copy_identity_to_engine_directory,
     new_record_for,
     read_or_create,
 )
@@ -33,12 +33,16 @@ class DataDirectory:
     engine: Engine
     hint_engine: Engine
 
+    @property
+    def is_in_memory(self) -> bool:
+        return self.lock is None
+
     def free_bytes(self) -> int | None:
-        return None if self.lock is None else self.files.free_bytes(self.path)
+        return None if self.is_in_memory else self.files.free_bytes(self.path)
 
     def is_from_backup(self) -> bool:
         """Return True if the directory still has the mark of a restored backup (``backup_mark.py``)."""
-        return self.lock is not None and self.files.exists(f"{self.path}/{FROM_BACKUP}")
+        return not self.is_in_memory and self.files.exists(f"{self.path}/{FROM_BACKUP}")
 
     def remove_backup_mark(self) -> None:
         self.files.remove(f"{self.path}/{FROM_BACKUP}")
@@ -87,7 +91,7 @@ def open_directory(
         undo.callback(engine.close)
         hint_engine = environment.open_hint_engine(config, identity, files, clock, entropy)
         undo.callback(hint_engine.close)
-        copy_to_engine(files, config.data_directory, identity)
+        copy_identity_to_engine_directory(files, config.data_directory, identity)
         if config.storage.accept_loss:
             # The operator has accepted that corrupt parts of the log are given up.
             engine.accept_loss()

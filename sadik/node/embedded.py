@@ -57,6 +57,10 @@ async def open_node(
             its former cluster dials its fixed ``peer`` address within ``rejoin_wait_ms``.
         peer: The listen address. ``transport`` serves the addresses of its scheme.
         data: The data directory. Without one, the data is kept in memory.
+        secret: The secret that all nodes of the cluster share.
+        engine, hash, placement: A plug-in, or the name of an installed one (``docs/study/extending.md``).
+        registry: Receives the node's metrics. Each node needs its own.
+        policies: Replacements for built-in decisions (``docs/study/policies.md``).
         options: Options of ``sadik-node``, such as ``partitions=64``.
     Raises:
         InvalidRequest: An argument is invalid.
@@ -84,6 +88,7 @@ async def open_node(
         node_id=name,
         peer=_address("peer", peer),
         seed_node=tuple(_address("a seed", seed) for seed in several(seeds, "seeds")),
+        # The command line reads this option's file, so its value here is the content.
         secret_file=None if secret is None else as_bytes(secret, "secret"),
         engine=engine or ("memory" if data is None else "log"),
         hash=hash,
@@ -133,10 +138,11 @@ async def form_cluster(
 
 
 def _configure(transport: type[Transport] | None, **options: Any) -> NodeConfig:
-    """Name the parts that were passed as objects, and check all options before anything is written."""
+    """Name the plug-ins that were passed as objects, and check all options before anything is written."""
     options, parts = name_parts(options)
     transports = TRANSPORTS.with_part(options["peer"].scheme, transport) if transport else TRANSPORTS
     config = build(options, parts._replace(transports=transports))
+    # These lookups are made only for their errors, which name a missing plug-in.
     opener_of(config.storage.engine, config.parts.engines)
     chosen_placement(config)
     for address in (config.peer, *config.seed_nodes):

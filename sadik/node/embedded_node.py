@@ -65,12 +65,13 @@ class EmbeddedNode(Node):
         config: NodeConfig,
         environment: Environment,
         directory: DataDirectory,
-        kept: Mapping[str, bytes],
+        seed_state: Mapping[str, bytes],
     ) -> None:
-        """``kept`` has the gossip tables that a seed sent when this node joined."""
-        super().__init__(config, environment, directory, kept)
+        """``seed_state`` has the gossip tables that a seed sent when this node joined."""
+        super().__init__(config, environment, directory, seed_state)
         members, store, timeout_ms = self.members, self.store, config.limits.request_timeout_ms
         self._stopping: asyncio.Task[None] | None = None
+        # ``Node.open`` passes the first view to ``_on_view`` after this constructor has returned.
         self._was_in_layout = False
         self._add_pauses()
         self._listing = BucketLister(
@@ -152,7 +153,9 @@ class EmbeddedNode(Node):
     async def set_properties(
         self, *, bucket: bytes = DEFAULT_BUCKET, timeout_ms: int = TIMEOUT_MS, **changes: object
     ) -> dict[str, Any]:
-        """Change bucket properties on all live nodes, and return all properties. A new N awaits rebalancing.
+        """Change bucket properties on all live nodes, and return all properties.
+
+        A change of N waits for the rebalancing that it causes.
 
         Raises:
             InvalidRequest: A property is unknown or out of range.
@@ -167,11 +170,10 @@ class EmbeddedNode(Node):
             document = decode_changes(msgspec.json.encode(changes))
         except TypeError as error:
             raise InvalidRequest(f"property values must be numbers, strings or dicts: {error}") from None
-        change, known = (
-            partial(self._property_changes.change, bucket, document),
-            self.buckets.properties(bucket),
-        )
-        if (n := with_changes(known, document).n) == known.n:
+        change = partial(self._property_changes.change, bucket, document)
+        known = self.buckets.properties(bucket)
+        n = with_changes(known, document).n
+        if n == known.n:
             await change()
         else:
             await self._node_changes.retry(change, timeout_ms)
@@ -214,13 +216,11 @@ class EmbeddedNode(Node):
     async def _leave_if_removed(self) -> None:
         """End the membership of a removed node, because tombstones accumulate while a member is down."""
         is_removed = self._was_in_layout and self.id not in self.members.state.layout.all_nodes
-        # A node that the cluster has rejected (``fault``) stays a member, and so does one that cannot deliver
-        # its hints in time (``handoff.wait``).
-        if (
-            is_removed
-            and not self.members.fault
-            and await self.handoff.wait(self.config.drain_timeout_ms / 1000)
-        ):
+        # A node that the cluster has rejected (``fault``) stays a member.
+        if not is_removed or self.members.fault:
+            return
+        are_hints_delivered = await self.handoff.wait(self.config.drain_timeout_ms / 1000)
+        if are_hints_delivered:
             with suppress(InvalidRequest, Unavailable):
                 await self.members.leave()
 
@@ -276,9 +276,8 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
         if not node.readiness.ready():
             return f"is not ready: {node.readiness.degraded_reason or 'it cannot reach a quorum'}"
         if not node.anti_entropy.is_complete:
-            return "has not yet copied its data from the other replicas" + (
-                down and f", which needs the nodes that are down: {down}"
-            )
+            cause = f", which needs the nodes that are down: {down}" if down else ""
+            return f"has not yet copied its data from the other replicas{cause}"
         return ""
 
     if not await until(lambda: not obstacle(), timeout_ms, interval_s=0.02):

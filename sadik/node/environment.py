@@ -39,7 +39,7 @@ sets are limited to less, or it could never join.
 
 def open_engine(
     config: NodeConfig,
-    identity: IdentityRecord,
+    record: IdentityRecord,
     files: Files,
     clock: Clock,
     entropy: Entropy,
@@ -49,12 +49,12 @@ def open_engine(
     name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
     directory = f"{config.data_directory}/{name}"
     opener = opener or opener_of(config.storage.engine, config.parts.engines)
-    return opener(EngineSetup(name, directory, files, clock, entropy, identity.partitions, segment_bytes))
+    return opener(EngineSetup(name, directory, files, clock, entropy, record.partitions, segment_bytes))
 
 
 def open_hint_engine(
     config: NodeConfig,
-    identity: IdentityRecord,
+    record: IdentityRecord,
     files: Files,
     clock: Clock,
     entropy: Entropy,
@@ -64,8 +64,8 @@ def open_hint_engine(
     """Open the storage engine for hints, in a directory of its own.
 
     Args:
-        tables: The number of tables in the engine's index. All hints for one node share the first byte of
-            their digest, so it takes many tables to keep each of them short.
+        tables: The engine's ``partitions``, for each of which its index has one table. All hints for one node
+            share the first byte of their digest, so it takes many tables to keep each of them short.
     """
     # Small segments, which still have room for a version set of the maximum size.
     segment_bytes = min(
@@ -78,12 +78,12 @@ def open_hint_engine(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The environment of one node. The defaults are the real ones; tests and the simulator replace them.
+    """The environment of one node. Tests and the simulator replace its defaults.
 
     Attributes:
         worker: Runs blocking calls. The node closes it.
         make_links: Replaces the internode links, which otherwise run over byte streams.
-        usage: Gives CPU time and page faults (``LoadMonitor``). By default both stay 0.
+        usage: Gives CPU time and page faults (``LoadMonitor``). Only this default is a stub, which gives 0.
     """
 
     worker: Worker

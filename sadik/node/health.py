@@ -34,16 +34,16 @@ from sadik.members.health import MemberHealth
 from sadik.node.data.store import Store
 
 NOTHING_WAS_READ: Final = "nothing was read"
-"""The suffix of the error message of a read without a quorum. Another coordinator would fail, too."""
+"""The suffix of the error message of a read without a quorum. Another coordinator would fail, too.
+
+The message is the only sign of this in an error from another node, so its text must not change.
+"""
 STOPPING_REASON: Final = "the node stops"
 """The reason that a stopping node's status gives for being degraded."""
 _DISK_CHECK_NS: Final = 1_000_000_000
 """The time between two checks of a disk that has refused a write."""
 _REQUEST_ERRORS: Final = (CorruptRecord, Misrouted, QuotaReached, TooManyRequests)
-"""Errors that do not indicate a problem of this node.
-
-Another node would return them, too, and ``Misrouted`` is retried anyway.
-"""
+"""Errors that concern one request or record, and do not mean that its coordinator is degraded."""
 
 
 class NodeHealth:
@@ -53,7 +53,8 @@ class NodeHealth:
         demoted_nodes: The nodes that are demoted, for any reason. ``node/takeover`` assigns a new set at each
             change, so callers may compare it by identity.
         degraded_nodes: The nodes that report themselves as degraded. ``node/takeover`` sets this, too.
-        write_error: The error with which this node rejects writes while it is degraded; otherwise None.
+        write_error: The error with which this node rejects writes because of its clock, disk or memory. It is
+            None on a healthy node, and on one that is degraded only because it stops.
         is_stopping: This node is shutting down, and stays degraded.
         node: This node.
         member_health: The clock offsets of the members.
@@ -78,7 +79,7 @@ class NodeHealth:
         self._store = store
         self._offset_max_ms = clock_offset_max_ms
         # Whether there was a write error, and whether the node was stopping, at the last ``on_change``.
-        self._last_state = False, False
+        self._reported_state = False, False
         self._disk_checked_ns = 0
         self._last_disk_error: StorageError | None = None
 
@@ -92,8 +93,8 @@ class NodeHealth:
         now_ns = self.clock.monotonic_ns()
         self.write_error = self._clock_problem() or self._disk_problem(now_ns) or self._memory_problem()
         state = self.write_error is not None, self.is_stopping
-        if state != self._last_state:
-            self._last_state = state
+        if state != self._reported_state:
+            self._reported_state = state
             self.on_change()
 
     def mark_stopping(self) -> None:

@@ -1,6 +1,6 @@
 """The interfaces through which features extend the core.
 
-A feature receives the core's services in its constructor. The core calls it only through these hooks:
+A feature receives the core's services in its constructor. The core calls it through these hooks:
 
 | hook | registered with | called |
 |---|---|---|
@@ -10,8 +10,8 @@ A feature receives the core's services in its constructor. The core calls it onl
 | ``WriteObserver`` (``data/observer.py``) | ``Store.set_observer`` | once per stored batch |
 | a subclass of ``Collector`` | ``Node._make_collector`` | to collect the garbage of the feature's records |
 
-A feature may also serve messages (``Peers``), gossip a table (``Membership.share``), run workers
-(``Node.add_workers``), and subscribe to the ``Listeners`` of a service.
+Like the core's own services, it may also serve messages (``Peers``), gossip a table
+(``Membership.share``), run workers (``Node.add_workers``), and subscribe to the ``Listeners`` of a service.
 """
 
 from __future__ import annotations
@@ -37,7 +37,12 @@ class Feature:
         """Do periodic work. The first tick comes when the node starts."""
 
     def on_old_disk(self, *, is_backup: bool) -> None:
-        """Record that the disk may lack acknowledged writes, as after a restore. The node then syncs."""
+        """Record that the disk may lack acknowledged writes. The node then runs an fsync, and starts.
+
+        Args:
+            is_backup: The directory was restored from a backup. Otherwise the operator has started the node
+                with ``--accept-old-copy``, without which an outdated directory stops it.
+        """
 
     def work_in_progress(self) -> list[WorkProgress]:
         """Return the long-running work that operators should see."""

@@ -1,4 +1,4 @@
-"""The identity record: the immutable metadata of a data directory, which every start verifies.
+"""The identity record: the permanent metadata of a data directory, which every start verifies.
 
 A node must not start on the directory of another cluster or another node, nor with another partition count or
 hash function. Records would be unreachable or, worse, the node would take foreign records for its own. To
@@ -67,12 +67,12 @@ ALL_FEATURES = (
     "transactions",
 )
 """The features of ``sadik-node``. Any other set is appended to the hash label, so old versions reject it."""
-_IGNORED_NAMES = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
-"""Names that an empty directory may have; systems put the last two there."""
+_IGNORED_PREFIXES = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
+"""An empty directory may have files whose names begin with these; systems put the last two there."""
 
 
 class IdentityRecord(msgspec.Struct, frozen=True):
-    """The metadata of a data directory that never changes.
+    """The metadata of a data directory. Only ``is_copied`` ever changes, once.
 
     Attributes:
         cluster_id: 32 random hex digits, drawn when the cluster was founded.
@@ -201,7 +201,7 @@ def read(
     """
     record = _read_either(files, directory, parts)
     if record is None:
-        foreign = [name for name in files.names(directory) if not name.startswith(_IGNORED_NAMES)]
+        foreign = [name for name in files.names(directory) if not name.startswith(_IGNORED_PREFIXES)]
         nodes = sorted(name for name in foreign if files.exists(f"{directory}/{name}/{FILE_NAME}"))
         if nodes:
             raise WrongFormat(
@@ -303,8 +303,8 @@ def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
         )
 
 
-def copy_to_engine(files: Files, directory: str, record: IdentityRecord) -> None:
-    """Copy the record into the engine's directory. If the disk is full, a later start does it."""
+def copy_identity_to_engine_directory(files: Files, directory: str, record: IdentityRecord) -> None:
+    """Copy the record into the engine's directory, if there is one. On a full disk, a later start does it."""
     path = f"{directory}/{record.engine}"
     if not files.exists(path) or (record.is_copied and _read_copy(files, directory, record.engine)):
         return

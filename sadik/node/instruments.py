@@ -7,12 +7,19 @@ from typing import Final
 from sadik.kernels import quorum
 from sadik.metrics.instruments import SECONDS
 from sadik.metrics.registry import Registry
+from sadik.node.data import items
 from sadik.node.quorums.staleness import OPERATIONS, LastHour
 
 REPLICA_SECONDS: Final = tuple(
     round(step * 10.0**power, 9) for power in range(-5, 1) for step in (1, 1.5, 2.2, 3.3, 4.7, 6.8)
 )
 """Histogram bounds from 10 us to 6.8 s, fine enough for the predictions of ``quorums/staleness.py``."""
+_REASON_NAMES: Final = {
+    items.WRITE: "write",
+    items.READ_REPAIR: "read_repair",
+    items.HINT: "hint",
+    items.EXCHANGE: "exchange",
+}
 
 
 class CoordinatorInstruments:
@@ -23,7 +30,7 @@ class CoordinatorInstruments:
 
     Attributes:
         replica_seconds: The children of ``replicas``, by the quorum kernel's kind of request.
-        received: Indexed by the reason for sending (``data/items.py``). Index 0 counts the writes of clients.
+        received: Indexed by the reason for sending (``data/items.py``). A refill counts as an exchange.
         last_hour: Samples the counts from which ``quorums/staleness.py`` makes its predictions.
     """
 
@@ -55,7 +62,7 @@ class CoordinatorInstruments:
             labels=("operation",),
         )
         names = {quorum.READ: "read", quorum.WRITE: "write", quorum.DISK: "disk"}
-        self.replica_seconds = {share_kind: self.replicas.labels(name) for share_kind, name in names.items()}
+        self.replica_seconds = {kind: self.replicas.labels(name) for kind, name in names.items()}
         self.stale_reads = registry.counter(
             "sadik_stale_reads_total",
             "Reads that missed an earlier write, as revealed by a reply that arrived after the quorum.",
@@ -98,7 +105,7 @@ class CoordinatorInstruments:
             "Version sets received from other nodes, by the reason for sending them.",
             labels=("reason",),
         )
-        self.received = [merged.labels(name) for name in ("write", "read_repair", "hint", "exchange")]
+        self.received = [merged.labels(_REASON_NAMES[reason]) for reason in range(len(_REASON_NAMES))]
         self.reads_served = registry.counter(
             "sadik_replica_reads_total", "Keys read here for other coordinators."
         ).child
@@ -119,4 +126,4 @@ class CoordinatorInstruments:
 
     def operations(self) -> float:
         """Count the client operations that this node has coordinated, or served as a replica."""
-        return self.done.value + self.received[0].value + self.reads_served.value
+        return self.done.value + self.received[items.WRITE].value + self.reads_served.value

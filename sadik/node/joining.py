@@ -52,7 +52,7 @@ async def join_cluster(
         is empty for a founder. ``(None, {})`` if the directory has a record, or if there is no node to ask.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
-    # Former peers can find the node only at its old address.
+    # Former peers can find the node only at its old address, and not at a port that the system chooses.
     rejoin_ms = config.rejoin_wait_ms if config.peer.is_settled else 0
     if not (config.seed_nodes or rejoin_ms):
         return None, {}
@@ -60,33 +60,23 @@ async def join_cluster(
         files.make_directory(config.data_directory)
     if has_identity_record(config, files):
         return None, {}
-    record = identity.new_record(
-        cluster=config.cluster,
-        node_id=config.member,
-        partitions=config.partitions,
-        engine=config.storage.engine,
-        clock=clock,
-        entropy=entropy,
-        slots=not config.without_slots,
-        hash=config.hash,
-        parts=config.parts,
-        features=features,
-    )
+    record = identity.new_record_for(config, clock, entropy, features)
     newcomer = Identity(
         config.cluster or "", "", NodeId(record.node_id), random_uint64(entropy), record.directory_id
     )
     transport = environment.stream_links(_JoinLinks, config, newcomer)
     peers = Peers(transport)
-    me, callers = NodeId(record.node_id), list[Identity]()
+    me = NodeId(record.node_id)
+    callers: list[Identity] = []
     peers.watch(callers.append, lambda node, reason: None)
-    # A set is the answer of ``join`` if no seed has a cluster: the other nodes that wait to join.
-    answer: JoinAnswer | frozenset[NodeId] | None = None
+    answer: JoinAnswer | None = None
+    are_others_waiting = False
     await transport.start()
     rejoin_until_s = asyncio.get_running_loop().time() + rejoin_ms / 1000
     try:
         if config.seed_nodes:
             log.info("asking %s which cluster to join", ", ".join(map(str, config.seed_nodes)))
-            answer = await join(
+            outcome = await join(
                 me,
                 peers=peers,
                 transport=transport,
@@ -95,17 +85,23 @@ async def join_cluster(
                 entropy=entropy,
                 pause=asyncio.sleep,
             )
-        if rejoin_ms and not isinstance(answer, JoinAnswer):
+            if isinstance(outcome, JoinAnswer):
+                answer = outcome
+            else:
+                # No seed has a cluster, and the outcome is the set of other nodes that wait to join.
+                are_others_waiting = bool(outcome)
+        if rejoin_ms and answer is None:
             log.info("waiting up to %d ms for members of this node's previous cluster to connect", rejoin_ms)
-            answer = await _rejoin(me, peers, callers, rejoin_until_s) or answer
+            answer = await _rejoin(me, peers, callers, rejoin_until_s)
     finally:
         await transport.stop()
-    if not isinstance(answer, JoinAnswer):
+    if answer is None:
         # If other nodes are waiting to join, wait for a layout with them. Alone, the founder would
         # acknowledge writes that have only one copy.
-        return msgspec.structs.replace(record, await_layout=config.await_layout or bool(answer)), {}
+        return msgspec.structs.replace(record, await_layout=config.await_layout or are_others_waiting), {}
     record = identity.joined(
-        record,
+        # Only a founder waits for a first layout.
+        msgspec.structs.replace(record, await_layout=False),
         cluster=answer.cluster,
         cluster_id=answer.cluster_id,
         partitions=answer.partitions,

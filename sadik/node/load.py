@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 from urllib.parse import quote
 
 from sadik.env.clock import Clock
@@ -50,6 +50,14 @@ _COLD_READS: Final = 500
 _NAME_BYTES_MAX: Final = 100
 
 
+class _Sample(NamedTuple):
+    """The monotonic time of a tick, and the event loop's totals up to it."""
+
+    at_ns: int
+    cpu_ns: int
+    major_faults: int
+
+
 class LoadMonitor:
     """The load of one process.
 
@@ -62,6 +70,7 @@ class LoadMonitor:
         busy_peers: The peers that report ``is_busy``.
         major_faults: The event loop's major page faults at the latest tick.
         target_ns: The latency at which a busy node admits no further requests.
+        demotions: A metric that ``node/takeover`` counts.
     """
 
     def __init__(self, clock: Clock, usage: Callable[[], tuple[int, int]], registry: Registry) -> None:
@@ -69,9 +78,10 @@ class LoadMonitor:
         self.is_busy = self.is_starved = False
         self.busy_peers: Collection[NodeId] = ()
         self.target_ns = _TARGET_NS
-        # The monotonic time, the CPU time and the major page faults at the latest tick.
-        self._last: tuple[int, int, int] | None = None
-        self._previous_tick_ns, self._was_frozen = 0, True
+        self._latest_tick: _Sample | None = None
+        self._previous_tick_ns = 0
+        # The verdict on the latest stall. Before the first, no command of this process is to blame.
+        self._was_frozen = True
         self._lag_ns = self._busy_until_ns = self._shed_until_ns = 0
         self._starved: deque[bool] = deque(maxlen=_TICKS_KEPT)
         self.major_faults = 0
@@ -106,9 +116,13 @@ class LoadMonitor:
             cold_reads: The number of records that were fetched from disk since the node's start.
         """
         cpu_ns, faults = self._usage()
-        then_ns, cpu_before_ns, faults_before = self._last or (now_ns, cpu_ns, faults)
-        self._previous_tick_ns, self._was_frozen = then_ns, self.was_frozen()
-        self._last, lag_ns = (now_ns, cpu_ns, faults), max(0, now_ns - then_ns - TICK_NS)
+        sample = _Sample(now_ns, cpu_ns, faults)
+        previous = self._latest_tick or sample
+        # ``was_frozen`` judges the time since the latest tick, so it must run before that is replaced.
+        self._was_frozen = self.was_frozen()
+        self._latest_tick = sample
+        self._previous_tick_ns = previous.at_ns
+        lag_ns = max(0, now_ns - previous.at_ns - TICK_NS)
         self._lag_seconds.observe(lag_ns / 1e9)
         # A moving average over about eight ticks. The cap limits the weight of a single long stall.
         self._lag_ns += (min(lag_ns, STALL_NS) - self._lag_ns) // 8
@@ -118,31 +132,36 @@ class LoadMonitor:
         # The round trips of busy nodes include queueing, which must not raise the target.
         if not (self.is_busy or self.busy_peers) or _TARGET_NS + link_allowance_ns < self.target_ns:
             self.target_ns = _TARGET_NS + link_allowance_ns
-        has_run = cpu_ns - cpu_before_ns > _STARVED_CPU_SHARE * (now_ns - then_ns)
+        has_run = cpu_ns - previous.cpu_ns > _STARVED_CPU_SHARE * (now_ns - previous.at_ns)
         self._starved.append(lag_ns > _STARVED_LAG_NS and not has_run)
         self.is_starved = 2 * sum(self._starved) > _TICKS_KEPT
-        self._major_faults.value += faults - faults_before
-        self.major_faults, self._cold_reads.value = faults, cold_reads
+        self._major_faults.value += faults - previous.major_faults
+        self.major_faults = faults
+        self._cold_reads.value = cold_reads
         self._disk_reads.append(faults + cold_reads)
         if self._disk_reads[-1] - self._disk_reads[0] > _COLD_READS:
             self.note("cold_disk")
 
     def was_frozen(self) -> bool:
         """True if the process did not run during its latest stall; False if it ran a slow command."""
-        if self._last is None or (gap_ns := self.clock.monotonic_ns() - self._last[0]) <= STALL_NS:
+        tick = self._latest_tick
+        if tick is None or (gap_ns := self.clock.monotonic_ns() - tick.at_ns) <= STALL_NS:
             # No stall has happened since the latest tick, which has stored the verdict on the previous one.
             return self._was_frozen
-        return self._usage()[0] - self._last[1] < _FROZEN_CPU_SHARE * gap_ns
+        cpu_ns, _ = self._usage()
+        return cpu_ns - tick.cpu_ns < _FROZEN_CPU_SHARE * gap_ns
 
     def read_delay_ns(self) -> int:
         """Estimate how long event loop lag has delayed the input that is being read from its socket now."""
-        if self._last is None:
+        if self._latest_tick is None:
             return 0
+        # This spans two intervals, because the tick after a stall may run before the input is read.
         return max(0, self.clock.monotonic_ns() - self._previous_tick_ns - 2 * TICK_NS)
 
     def note_backlog(self) -> None:
         """Mark the node as busy, because admitted commands are waiting long to be run."""
-        self.is_busy, self._busy_until_ns = True, self.clock.monotonic_ns() + _BUSY_NS
+        self.is_busy = True
+        self._busy_until_ns = self.clock.monotonic_ns() + _BUSY_NS
 
     def note_queueing(self, waited_ns: int) -> None:
         """Record how long a request has waited for admission."""

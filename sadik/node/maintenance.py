@@ -3,7 +3,8 @@
 The work itself is done by the engine, ``full_scans.py``, the garbage collector and the hint store. This
 module wraps each in a ``BackgroundJob``, and chooses its *share*: the fraction of the event loop's time that
 it may use (``throttle.py``). Each ``_IDLE_S`` constant is a job's sleep after it has found nothing to do.
-Operators see the job names in status documents and metrics.
+Operators see the job names in status documents and metrics, so they must not change. "collection" is garbage
+collection, and "first walk" is the first full scan after a start, which restores the expiry times.
 """
 
 from __future__ import annotations
@@ -48,13 +49,17 @@ _SYNC_POLL_NS = 2_000_000
 _GARBAGE_IDLE_S = 60.0
 _GARBAGE_SHARE = 0.02
 """The share of time for the garbage collector's scan of all keys, which nothing waits for."""
-_EXPIRED_IDLE_S = 1.0
-_EXPIRED_SHARE_MIN = 0.5
+_EXPIRY_IDLE_S = 1.0
+_EXPIRY_SHARE_MIN = 0.5
 """The minimum share of time for expiry under load. It must keep up with the writes of clients."""
 CATCH_UP_SHARE = 0.1
-"""The maximum share of time for each catch-up job after a start or an outage, under heavy client load."""
+"""The share of time for catching up after a start or an outage, under heavy client load.
+
+A throttle uses it as ``busy_share_max`` to spare the clients, and as ``share_min`` if other work waits.
+"""
+_FIRST_SCAN_IDLE_S = 1.0
 _TREES_IDLE_S = 1.0
-_EXPIRY_IDLE_S = 60.0
+_HINT_EXPIRY_IDLE_S = 60.0
 
 
 class Compaction:
@@ -105,15 +110,17 @@ class Compaction:
         return has_work
 
     def _measure_debt(self, now_ns: int) -> None:
-        """Set the debt, which rises from 0 to 1 as the log approaches its planned size."""
+        """Set the debt, which rises from 0 to 1 as the log grows from ``_DEBT_START`` to ``_DEBT_FULL``."""
         statistics = self._engine.statistics()
         decay = 0.5 ** ((now_ns - self._measured_ns) / _PEAK_HALF_LIFE_NS)
         self._peak_bytes = max(statistics.live_bytes, self._peak_bytes * decay)
         start = _DEBT_START * self._peak_bytes + self._segment_bytes
         span = (_DEBT_FULL - _DEBT_START) * self._peak_bytes + self._segment_bytes
-        self._debt, self._measured_ns = min(1.0, max(0.0, (statistics.stored_bytes - start) / span)), now_ns
+        self._debt = min(1.0, max(0.0, (statistics.stored_bytes - start) / span))
+        self._measured_ns = now_ns
         self._throttle.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
-        if (rate := 0 if self._debt else self._rate) != self._throttle.bytes_per_second_max:
+        rate = 0 if self._debt else self._rate
+        if rate != self._throttle.bytes_per_second_max:
             self._throttle.limit(rate)
 
 
@@ -141,17 +148,20 @@ def scan_jobs(
         return trees.subtract_step(store.engine, store.cold_reads) or with_horizon(scans.step_trees)
 
     slow_throttle = Throttle(controller, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
-    expiry_throttle = Throttle(controller, share_min=_EXPIRED_SHARE_MIN)
+    expiry_throttle = Throttle(controller, share_min=_EXPIRY_SHARE_MIN)
     first_scan_throttle = Throttle(controller, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
+    # The lambdas look their method up at each step, so that a test can stop a job on a running node.
     for name, step, idle_s, throttle in (
         ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_throttle),
-        ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_throttle),
-        ("first walk", scans.step_first, _EXPIRED_IDLE_S, first_scan_throttle),
+        ("expiry", lambda: collector.expire(), _EXPIRY_IDLE_S, expiry_throttle),
+        ("first walk", scans.step_first, _FIRST_SCAN_IDLE_S, first_scan_throttle),
     ):
         yield BackgroundJob(name, partial(with_horizon, step), idle_s, throttle)
     tree_throttle = Throttle(controller, busy_share_max=CATCH_UP_SHARE)
-    yield BackgroundJob("Merkle trees", build_trees, _TREES_IDLE_S, tree_throttle, part_done=trees.part_built)
+    yield BackgroundJob(
+        "Merkle trees", build_trees, _TREES_IDLE_S, tree_throttle, fraction_done=trees.part_built
+    )
 
 
 def hint_expiry_job(hints: HintStore, controller: ThrottleController) -> BackgroundJob:
-    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Throttle(controller))
+    return BackgroundJob("hint expiry", hints.expire, _HINT_EXPIRY_IDLE_S, Throttle(controller))

@@ -9,7 +9,8 @@ The clock, files and the network come from ``environment.py``. Features attach t
 
 Terms: ``batches`` is the coordinator of all reads and writes. ``takeover`` is coordinator failover. A *proof*
 establishes that tombstones are safe to purge. A node that has lost its data (``anti_entropy.is_empty``) is
-*refilled* from the other replicas.
+*refilled* from the other replicas. A cluster ``has_one_node`` even if that node runs several processes. A
+process ``holds_alone`` if it is the only replica of its keys, and no data moves.
 
 Where two services need each other, the one that is built first gets a lambda that looks up the other later.
 
@@ -124,7 +125,9 @@ class Node:
         self.instruments = CoordinatorInstruments(environment.registry)
         self.throttle_controller = ThrottleController(self.clock, self.instruments.operations)
         self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
-        self._directory, self._worker, self._is_joining = directory, environment.worker, bool(seed_state)
+        self._directory = directory
+        self._worker = environment.worker
+        self._is_joining = bool(seed_state)
         self._features: list[Feature] = []
         self._retentions: list[Retention] = []
         self._workers: list[BackgroundWorker] = []
@@ -144,7 +147,7 @@ class Node:
         try:
             node = cls(config, environment, directory, seed_state)
             node._subscribe()
-            node._check_disk()
+            node._adopt_disk()
         except BaseException:
             directory.close()
             raise
@@ -216,7 +219,7 @@ class Node:
             entropy=self.entropy,
             stored=self.cluster_state.stored,
             told=seed_state,
-            store=self.cluster_state.store,
+            store=self.cluster_state.save,
             compute=self._worker.compute,
             shared=[self.buckets],
             seeds=config.seed_nodes,
@@ -337,7 +340,7 @@ class Node:
             load=self.load,
             is_complete=lambda: self.anti_entropy.has_caught_up,
             stored=self.cluster_state.stored,
-            persist=self.cluster_state.store,
+            persist=self.cluster_state.save,
         )
         self.graceful_shutdown = GracefulShutdown(
             self.batches, self.takeover, self._features, members, peers, config
@@ -399,14 +402,13 @@ class Node:
             other_work=self._work_in_progress,
             clock=clock,
             stored=self.cluster_state.stored,
-            store=self.cluster_state.store,
+            store=self.cluster_state.save,
         )
         self.add_workers(self.rebalancing)
 
     def _build_purging(self) -> None:
         self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
         throttle = Throttle(self.throttle_controller, share_min=maintenance.CATCH_UP_SHARE)
-        records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_purgeable
         self.proofs: ProofParticipant = ProofParticipant(
             members=self.members,
             peers=self.peers,
@@ -418,7 +420,14 @@ class Node:
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
             purges=self.purges,
-            make_partial=partial(PartialProofs, *records, throttle),
+            make_partial=partial(
+                PartialProofs,
+                self.store,
+                self.hints,
+                self._delivery.primaries_of,
+                self.collector.without_purgeable,
+                throttle,
+            ),
         )
         # A proof covers all writes below its timestamp, so it must stay below any that a new write can get,
         # even if that write is backdated on a slow clock.
@@ -427,7 +436,7 @@ class Node:
         self.add_workers(self.proof_leader)
 
     def _add_pauses(self) -> None:
-        """Add write pauses, and the failback between sites that needs them. Subclasses call this."""
+        """Add ``pauses``, and the failback between sites that needs them. Each subclass calls this once."""
         self.pauses = WritePauses(
             self.barrier,
             self.store,
@@ -457,9 +466,10 @@ class Node:
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
 
-    def _check_disk(self) -> None:
+    def _adopt_disk(self) -> None:
         """Adopt the stored layout, and record whether the disk may lack acknowledged writes."""
-        view, is_backup = self.members.view, self._directory.is_from_backup()
+        view = self.members.view
+        is_backup = self._directory.is_from_backup()
         # ``view.me`` is -1 for a node outside the layout. If a joining node is already in the layout that its
         # seed has sent, it has lost its disk.
         is_lost = self._is_joining and view.me >= 0
@@ -493,7 +503,10 @@ class Node:
         self._workers += workers
 
     def _make_collector(self, delivery: RecordDelivery) -> Collector:
-        """Build the garbage collector. Storage, membership and the request path exist by now."""
+        """Build the garbage collector. Storage, membership and the request path exist by now.
+
+        ``delivery`` is for overrides, whose collector sends records to other replicas.
+        """
         return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_strong)
 
     def _level_needed(self) -> int:
@@ -529,18 +542,7 @@ class Node:
         self.sync.start()
         self.hint_sync.start()
         self.store.cold_reads.start(self._worker.compute)
-        start, controller, storage = self.background.start, self.throttle_controller, self.config.storage
-        limits = storage.compaction_bytes_per_second, storage.segment_bytes_max
-        for name, engine, sync in (
-            ("storage maintenance", self.engine, self.sync),
-            ("hint maintenance", self.hint_engine, self.hint_sync),
-        ):
-            if storage.compaction_bytes_per_second:
-                start(maintenance.Compaction(engine, sync, controller, *limits).job(name))
-        scanned = self.scans, self.collector, self.trees, self.store
-        for job in maintenance.scan_jobs(*scanned, controller, self.update_horizon):
-            start(job)
-        start(maintenance.hint_expiry_job(self.hints, controller))
+        self._start_maintenance()
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._is_joining:
@@ -549,10 +551,29 @@ class Node:
             if self.anti_entropy.is_empty:
                 self.proofs.note_loss()
         for worker in self._workers:
-            start(worker)
+            self.background.start(worker)
         self.cluster_state.is_started = self.readiness.is_open = True
-        self.readiness.was_ready()
+        self._latch_readiness()
         self._tick()
+
+    def _start_maintenance(self) -> None:
+        start, controller, storage = self.background.start, self.throttle_controller, self.config.storage
+        if rate := storage.compaction_bytes_per_second:
+            for name, engine, sync in (
+                ("storage maintenance", self.engine, self.sync),
+                ("hint maintenance", self.hint_engine, self.hint_sync),
+            ):
+                compaction = maintenance.Compaction(engine, sync, controller, rate, storage.segment_bytes_max)
+                start(compaction.job(name))
+        for job in maintenance.scan_jobs(
+            self.scans, self.collector, self.trees, self.store, controller, self.update_horizon
+        ):
+            start(job)
+        start(maintenance.hint_expiry_job(self.hints, controller))
+
+    def _latch_readiness(self) -> None:
+        """Remember if the quorums are reachable now, which ends the node's start for its clients."""
+        self.readiness.was_ready()
 
     async def close(self) -> None:
         """Stop the jobs, close the links, make everything durable, close the engines.
@@ -633,7 +654,7 @@ class Node:
         self.takeover.on_view(view)
         # Traffic to other sites is compressed. This node's own site has the number 0.
         self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
-        self.readiness.was_ready()
+        self._latch_readiness()
         # A single node has no replica to compare with, so its writes need not update Merkle trees.
         if view.holds_alone and self.store.trees is not None:
             self.store.trees = None
@@ -689,7 +710,8 @@ class Node:
         )
         # Record these purges without a proof, so that their versions are not taken for lost ones
         # (``data/purges.py``). A node that holds its keys alone purges all tombstones at once.
-        is_alone, proofs = view.holds_alone and is_rebalanced, self.members.proofs
+        is_alone = view.holds_alone and is_rebalanced
+        proofs = self.members.proofs
         proofs.note_alone(is_alone, self.store.bound.written)
         proofs.raise_horizon(self._horizon.rounded_up)
         self.store.horizon = _HORIZON_ALONE if is_alone else horizon
@@ -704,7 +726,7 @@ class Node:
     def _on_empty(self, is_empty: bool) -> None:
         """Persist that a refill has begun or ended, and report it to the takeover service."""
         with contextlib.suppress(StorageError):
-            self.cluster_state.store(_REFILL, b"%d" % is_empty)
+            self.cluster_state.save(_REFILL, b"%d" % is_empty)
         self.takeover.on_refill(is_in_flight=is_empty)
 
     def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill:

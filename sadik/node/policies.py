@@ -19,7 +19,7 @@ KINDS: Final[dict[str, type]] = {
     "failure_detector": FailureDetector,
     "read_repair": ReadRepair,
 }
-"""The base class of each policy, by its name in ``Policies``, ``ClusterConfig`` and ``Setting``."""
+"""The base class of each policy, by its name in ``Policies``, ``config.peers`` and ``Setting``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,6 +40,8 @@ def digest_range(number: int, bits: int, stop_number: int | None = None) -> tupl
 def partition_ranges(partitions: Sequence[int], bits: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield the digest ranges of the partitions that a peer has requested, joining adjacent ones.
 
+    The caller must ensure that there is at least one.
+
     Raises:
         ProtocolError: The partitions are unsorted, or out of range.
     """
@@ -57,13 +59,16 @@ def partition_ranges(partitions: Sequence[int], bits: int) -> Iterator[tuple[byt
 def range_of(digest: bytes) -> tuple[bytes, bytes]:
     """Return the digest range of a key's elements, which share the first half of the key's digest.
 
-    No element has the key's own digest.
+    The range also contains the key's own digest, which no element has.
     """
     # The lower bound is the key's half minus one, followed by 0xFF bytes. Unless that subtraction borrows, a
     # table lookup avoids the arithmetic on large integers.
-    last, text = digest[_HALF_BYTES - 1], digest
-    half = text[:_HALF_BYTES]
-    if last:
-        return text[: _HALF_BYTES - 1] + _SUFFIXES[last - 1], half + _LAST_HALF
+    low_byte = digest[_HALF_BYTES - 1]
+    # In the compiled module this is a C pointer, which is faster to slice.
+    chars = digest
+    half = chars[:_HALF_BYTES]
+    if low_byte:
+        return chars[: _HALF_BYTES - 1] + _SUFFIXES[low_byte - 1], half + _LAST_HALF
     number = int.from_bytes(half)
-    return (number - 1).to_bytes(_HALF_BYTES) + _LAST_HALF if number else b"", half + _LAST_HALF
+    after = (number - 1).to_bytes(_HALF_BYTES) + _LAST_HALF if number else b""
+    return after, half + _LAST_HALF

@@ -1,4 +1,4 @@
-"""Admission control: throttles background work in favour of client requests (Dynamo 6.5).
+"""Throttles background work in favour of client requests. Dynamo 6.5 calls this admission control.
 
 Each step of background work is followed by a sleep, called a *rest*. The event loop's lag at the end of a
 rest equals the delay that a request arriving then would see. The greater the lag, the longer the rests. Lag
@@ -60,12 +60,13 @@ class ThrottleController:
         self._counted_ns = 0
 
     def idle_share(self) -> float:
-        """Estimate the share of time that requests leave free. A newly started node counts as busy."""
+        """Estimate the share of time that requests leave free: 0 after a start, and below 0 under load."""
         now_ns = self.clock.monotonic_ns()
         self._counted_ns = self._counted_ns or now_ns
         if (elapsed_ns := now_ns - self._counted_ns) >= _RATE_NS:
-            before, self._counted, self._counted_ns = self._counted, self._requests(), now_ns
-            self._idle_share = 1 - (self._counted - before) * _REQUEST_NS / elapsed_ns
+            requests = self._requests()
+            self._idle_share = 1 - (requests - self._counted) * _REQUEST_NS / elapsed_ns
+            self._counted, self._counted_ns = requests, now_ns
         return self._idle_share
 
     async def sleep(self, for_ns: int) -> None:
@@ -76,10 +77,12 @@ class ThrottleController:
         # The loop reads its input in one turn, and handles it in the next.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        before, self._requests_at_rest = self._requests_at_rest, self._requests()
+        requests = self._requests()
+        has_served_requests = requests != self._requests_at_rest
+        self._requests_at_rest = requests
         # The time that other background tasks took meanwhile is not client load, so it is subtracted.
         lag_ns = self.clock.monotonic_ns() - due_ns - (self.worked_ns - worked_ns)
-        lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._requests_at_rest != before else 0
+        lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if has_served_requests else 0
         self._lag_ns += (lag_ns - self._lag_ns) * _SAMPLE_WEIGHT
         self.share = _HALF_SHARE_LAG_NS / (_HALF_SHARE_LAG_NS + self._lag_ns)
 
@@ -115,7 +118,7 @@ class Throttle:
         self._due_ns = 0
 
     def limit(self, bytes_per_second_max: int) -> None:
-        """Set the rate limit; 0 means none. A rest for the old limit ends within a second."""
+        """Set the rate limit (0 for none), and cancel any ``pause``. A rest then ends within two seconds."""
         self.bytes_per_second_max = bytes_per_second_max
         self._due_ns = 0
 

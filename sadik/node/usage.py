@@ -20,7 +20,7 @@ class Amount(NamedTuple):
     """Some records, and their stored bytes. Each element of a collection is a record."""
 
     records: int
-    size: int
+    stored_bytes: int
 
 
 class NodeCapacity(NamedTuple):
@@ -59,7 +59,8 @@ class UsageMeter:
 
     def usage(self, bucket: Bucket | None = None) -> Usage:
         """Return the node's capacity, and the amount of data in one bucket or in all."""
-        statistics, free = self._engine.statistics(), None
+        statistics = self._engine.statistics()
+        free = None
         with suppress(OSError):
             free = self.disk_free_bytes()
         if free is not None:

@@ -16,7 +16,7 @@ def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
     """Cause: only errors of the storage were expected; any other ended the job unseen, and came out of the
     node's stop, which then neither synced nor closed anything. Cure: every error is counted and waited out.
     """
-    monkeypatch.setattr(background, "_PAUSES", Backoff(0, 0))
+    monkeypatch.setattr(background, "_RETRY_WAITS", Backoff(0, 0))
 
     async def scenario() -> tuple[int, str]:
         faults = [StorageFull("no room"), ValueError("a bug")]

@@ -23,7 +23,7 @@ NEW_YEAR_2025_MS = 1_735_689_600_000
 def test_the_time_of_a_clock_that_was_never_set_is_not_stored(now_ms, names):
     parts = MemoryEngine(), None, HandClock(now_ms)
     for name in (ALIVE, LAYOUT):
-        ClusterState(*parts).store(name, b"1")
+        ClusterState(*parts).save(name, b"1")
     assert set(ClusterState(*parts).stored) == names
 
 
@@ -33,8 +33,8 @@ def test_only_layouts_are_synced_at_once(name):
     engine.system_put.side_effect = [7, 8]
     state = ClusterState(engine, sync, HandClock())
     state.is_started = True
-    state.store(name, b"1")
-    state.store("other", b"1")
+    state.save(name, b"1")
+    state.save("other", b"1")
     run(state.sync_layout())
     assert sync.mock_calls == [call.sync_soon(), call.on_disk(7)]
 

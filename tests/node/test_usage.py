@@ -31,5 +31,5 @@ def test_a_bucket_counts_its_own_keys_and_elements():
     add(store, b"h", typed.HASH, {b"a": bytes(5000), b"b": bytes(5000)})
     meter = UsageMeter(store.engine, store.memory, lambda: None, SEGMENT_BYTES)
     held = meter.usage(store.bucket(BUCKET)).data
-    assert (held.records, held.size // 1000) == (3, 10)
+    assert (held.records, held.stored_bytes // 1000) == (3, 10)
     assert meter.usage(store.buckets.for_write(b"empty")).data == (0, 0)

@@ -36,46 +36,57 @@ class KeyPlacement:
         self.hasher: Final = hasher
         self.slots_by_default: Final = frozenset(DATABASES if has_slots else ())
         # The separator after the section for tags: a zero byte, and log2 of the number of partitions.
-        self._head = bytes((0, partitions.bit_length() - 1))
+        self._tags_end = bytes((0, partitions.bit_length() - 1))
         prefixes = [bytes([len(name)]) + name for name in DATABASES if has_slots]
         # By a bucket's prefix (its name after a length byte), its methods with their encoded entries.
-        self._entries = {prefix: [(_BY_SLOTS, prefix)] for prefix in prefixes}
+        self._entries_by_prefix = {prefix: [(_BY_SLOTS, prefix)] for prefix in prefixes}
 
     def rule(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bytes:
         """Return the encoded rule of one bucket; empty if the plain hash places its keys."""
-        return self._joined(_entries(prefix, properties, generation))
+        return self._joined(_entries_of(prefix, properties, generation))
 
     def note(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bool:
         """Update the rule of a bucket from its properties; returns True if ``rules`` has changed."""
-        if not (entries := _entries(prefix, properties, generation)):
-            return self._entries.pop(prefix, None) is not None
-        changed, self._entries[prefix] = self._entries.get(prefix) != entries, entries
-        return changed
+        if not (entries := _entries_of(prefix, properties, generation)):
+            return self._entries_by_prefix.pop(prefix, None) is not None
+        has_changed = self._entries_by_prefix.get(prefix) != entries
+        self._entries_by_prefix[prefix] = entries
+        return has_changed
 
     def rules(self) -> bytes:
         """The rules of all buckets; empty if there are none."""
-        return self._joined(chain.from_iterable(self._entries.values()))
+        return self._joined(chain.from_iterable(self._entries_by_prefix.values()))
 
     def _joined(self, entries: Iterable[tuple[int, bytes]]) -> bytes:
-        """Encode entries as ``tags, head, slots, 0, together, 0, generations``, less an empty tail."""
-        lists: list[list[bytes]] = [[], [], [], [], []]
+        r"""Encode entries in sections: ``tags, _tags_end, slots, 0, together, 0, generations``.
+
+        Empty sections at the end are left out with their separators. With 16 partitions, a bucket ``a`` with
+        tags and a bucket ``b`` with slots give ``\x01a \x00\x04 \x01b``, and the first alone ``\x01a``.
+        """
+        by_method: list[list[bytes]] = [[], [], [], [], []]
         for method, entry in entries:
-            lists[method].append(entry)
-        _, tags, slots, together, rest = map(b"".join, lists)
-        # Build from the end, so that a separator is written only if something follows it. `rest` starts as
-        # the generations.
-        for earlier in (together, slots):
-            rest = earlier + (rest and b"\0" + rest)
-        return tags + (rest and self._head + rest)
+            by_method[method].append(entry)
+        _, tags, slots, together, generations = map(b"".join, by_method)
+        if generations:
+            return tags + self._tags_end + slots + b"\0" + together + b"\0" + generations
+        if together:
+            return tags + self._tags_end + slots + b"\0" + together
+        if slots:
+            return tags + self._tags_end + slots
+        return tags
 
 
-def _entries(prefix: bytes, properties: BucketProperties, generation: int) -> list[tuple[int, bytes]]:
+def _entries_of(prefix: bytes, properties: BucketProperties, generation: int) -> list[tuple[int, bytes]]:
     """Return a bucket's entries for its placement and its generation, unless these are the defaults."""
-    shuffled = (_SHUFFLED, prefix + (generation & 0xFFFF).to_bytes(2, "big") if generation else b"")
-    return [candidate for candidate in (_entry(prefix, properties), shuffled) if candidate[1]]
+    method, entry = _placement_entry(prefix, properties)
+    entries = [] if method == _BY_DIGESTS else [(method, entry)]
+    if generation:
+        # The rule has two bytes for it, so the digests repeat after 65,536 conversions.
+        entries.append((_SHUFFLED, prefix + (generation & 0xFFFF).to_bytes(2, "big")))
+    return entries
 
 
-def _entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:
+def _placement_entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:
     """Return a bucket's placement method, and its entry in the rules. Slots also honour hash tags."""
     if properties.together:
         return _TOGETHER, prefix + (properties.partition or 0).to_bytes(2, "big")
@@ -85,5 +96,5 @@ def _entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:
 
 
 def are_placed_alike(first: BucketProperties, second: BucketProperties) -> bool:
-    """Return True if each key has the same digest under two sets of properties."""
-    return _entry(b"", first) == _entry(b"", second)
+    """Return True if each key has the same digest under two sets of properties, in the same generation."""
+    return _placement_entry(b"", first) == _placement_entry(b"", second)

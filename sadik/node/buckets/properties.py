@@ -32,6 +32,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     """The properties of a bucket. None selects the cluster's default.
 
     Properties that may be unset are omitted while they are off, so that older versions can read the rest.
+    Users switch one off with None or False, which the registry stores as unset (``merging.normalized``).
 
     Attributes:
         n: The number of replicas, or the replicas per site as text (``members/copies.py``). The effective
@@ -128,7 +129,8 @@ def check_properties(properties: BucketProperties) -> None:
         raise InvalidRequest(f"home must be the name of one site, not {properties.home[:80]!r}")
     if isinstance(properties.resolver, str) and not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:
         raise InvalidRequest(f"resolver must be a name of 1 to {_NAME_CHARACTERS_MAX} characters")
-    for _, reason in conflicts(properties):
+    if conflict := next(conflicts(properties), None):
+        _, reason = conflict
         raise InvalidRequest(reason)
 
 
@@ -160,9 +162,11 @@ def conflicts(properties: BucketProperties) -> Iterator[tuple[str, str]]:
     if properties.consistent:
         if properties.evict:
             yield "evict", "evict cannot be combined with consistent, because such a bucket never drops keys"
-        for name in ("r", "w", "pr", "pw", "updates"):
-            if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):
-                yield name, f"{name} cannot be combined with consistent, which always uses a majority"
+        names = [name for name in ("r", "w", "pr", "pw") if getattr(properties, name)]
+        if properties.updates == "anywhere":
+            names.append("updates")
+        for name in names:
+            yield name, f"{name} cannot be combined with consistent, which always uses a majority"
 
 
 def check_limit(name: str, limit: int | msgspec.UnsetType | None) -> None:

@@ -19,8 +19,8 @@ _Document = TypeVar("_Document")
 class _Properties(BucketProperties, frozen=True, forbid_unknown_fields=True):
     """Bucket properties as users write them.
 
-    Replica counts by site are a JSON object, and sizes and times may have units. ``use`` is ignored, so that
-    a client can send a response back unchanged.
+    Replica counts by site are a JSON object, and sizes and times may have units. A response also reports
+    the use of the bucket's quotas. That ``use`` is ignored here, so that a client can send it back unchanged.
     """
 
     n: int | dict[str, int] = 3  # type: ignore[assignment]
@@ -49,7 +49,10 @@ def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketP
 
 
 def decode_properties(body: bytes) -> BucketProperties:
-    """Decode the properties of a bucket. Missing ones take their defaults. Ranges are not checked."""
+    """Decode the properties of a bucket. Missing ones take their defaults.
+
+    Only the values with units are checked for their range here. ``check_properties`` checks all.
+    """
     given = decode_document(body, _Properties, _ERROR_PREFIX)
     n = by_site(given.n) if isinstance(given.n, dict) else given.n
     fields = msgspec.to_builtins(given) | {"n": n}

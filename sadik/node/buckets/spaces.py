@@ -1,6 +1,7 @@
 """Lists the engine's spaces that a scan must skip to read only the buckets with one N.
 
-A *space* is the number under which the engine stores a bucket's records (``registry.py``).
+A *space* is the number under which the engine stores a bucket's records (``registry.py``). Each bucket has
+two: ``space`` for its keys, and ``space | ELEMENTS`` for the elements of its collections.
 """
 
 from __future__ import annotations
