@@ -18,7 +18,7 @@ from sadik.api.full_node import FullNode
 from sadik.config import MIB, NodeConfig
 from sadik.env import platforms
 from sadik.errors import InvalidRequest, cause_of
-from sadik.features.collections.collection_cache import ORDER_BYTES
+from sadik.features.collections.collection_cache import ELEMENT_INDEX_BYTES
 from sadik.ids import PROCESSES_MAX
 from sadik.node.buckets.bucket import ELEMENTS
 from sadik.node.data.memory import OVERFULL_SHARE
@@ -196,13 +196,13 @@ class MemoryWatch:
     def _order_reserve(self, records: int) -> int:
         """The memory to reserve for the element order of the largest collection, until it is loaded."""
         cache = self._node.collections.cache
-        if ORDER_BYTES * records <= cache.bytes_max:
+        if ELEMENT_INDEX_BYTES * records <= cache.bytes_max:
             # The node loads such an order even if it is overfull.
             return 0
         # The records include tombstones.
         spaces = [space for space in self._node.engine.spaces() if space & ELEMENTS]
         elements = min(records, max(map(self._node.engine.count, spaces), default=0))
-        return max(0, ORDER_BYTES * elements - max(cache.bytes_max, cache.large_bytes_now()))
+        return max(0, ELEMENT_INDEX_BYTES * elements - max(cache.bytes_max, cache.large_bytes_now()))
 
     def _free(self, wanted_bytes: int) -> bool:
         """Evict collections from their cache, and return free pages to the operating system.
@@ -214,7 +214,7 @@ class MemoryWatch:
             return False
         if ages := began_ns >= self._ageing_ns:
             self._ageing_ns = began_ns + _COLD_NS
-        self._node.collections.cache.shed(wanted_bytes, ages=ages)
+        self._node.collections.cache.shed(wanted_bytes, evicts_unused=ages)
         # Python's garbage collector counts objects, so a few cycles with large values would not trigger it.
         gc.collect(2 if ages and self._node.store.memory.is_full else 1)
         platforms.release_free_memory()

@@ -128,10 +128,10 @@ def test_many_small_collections_give_way_but_one_behind_tombstones_stays(monkeyp
                 await client("RPUSH", key, *range(100))
                 await client("LPOP", key)
             assert len(cache) == 41
-            cache.shed(GIB, ages=False)
+            cache.shed(GIB, evicts_unused=False)
             assert len(cache) < 20
             for _ in range(2):
-                cache.shed(GIB, ages=True)
+                cache.shed(GIB, evicts_unused=True)
             assert (len(cache), cache.get(nodes.digest(b"queue"))) == (1, queue)
 
     run(scenario())

@@ -71,7 +71,7 @@ def longest_queues(node: FullNode) -> list[QueueLength]:
     cache, lengths = node.collections.cache, []
     queues = [
         collection
-        for collection in cache.some(_SEEN_MAX)
+        for collection in cache.sample(_SEEN_MAX)
         if collection.kind in (typed.LIST, typed.STREAM) and len(collection)
     ]
     for queue in nlargest(_SHOWN_MAX, queues, key=len):

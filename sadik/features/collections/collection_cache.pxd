@@ -7,14 +7,14 @@ from sadik.kernels.native.collection_index cimport CollectionIndex, Index
 from sadik.node.ranges cimport range_of
 from sadik.node.data.memory cimport MemoryLimit
 
-cdef Py_ssize_t _LARGE_BYTES, _KEPT_BYTES, _SPARE_BYTES_MIN, _READ_BYTES_MIN
+cdef Py_ssize_t _LARGE_BYTES, _HUGE_BYTES, _SPARE_BYTES_MIN, _READ_BYTES_MIN
 
 
 @cython.final
 cdef class PeerProgress:
     cdef readonly object node
-    cdef readonly PeerProgress other
-    cdef readonly uint64_t incarnation, mark, unshared
+    cdef readonly PeerProgress next_peer
+    cdef readonly uint64_t incarnation, mark, unexplained_fingerprint
 
 
 @cython.final
@@ -22,14 +22,14 @@ cdef class CacheEntry:
     cdef public CollectionIndex collection
     cdef public object _record, _view
     cdef readonly uint64_t incarnation
-    cdef public Py_ssize_t size, order_bytes
+    cdef public Py_ssize_t counted_bytes, large_index_bytes
     cdef public bint is_used
-    cdef public PeerProgress known
+    cdef public PeerProgress peers
 
-    @cython.locals(known=PeerProgress)
+    @cython.locals(progress=PeerProgress)
     cdef PeerProgress progress_of(self, node)
-    @cython.locals(known=PeerProgress)
-    cpdef note_progress(self, node, uint64_t incarnation, uint64_t mark, uint64_t unshared=*)
+    @cython.locals(progress=PeerProgress)
+    cpdef note_progress(self, node, uint64_t incarnation, uint64_t mark, uint64_t unexplained_fingerprint=*)
 
 
 @cython.final
@@ -48,7 +48,7 @@ cdef class CollectionCache(WriteObserver):
     cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
     cdef Index _index
     cdef object __weakref__, _proxy
-    cdef public object _entries, _large, cold_reads, keep_alive
+    cdef public object _entries, _outside_limit, cold_reads, keep_alive
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
     cdef public MemoryLimit _memory
 
@@ -58,17 +58,20 @@ cdef class CollectionCache(WriteObserver):
     cpdef CacheEntry current(self, key, int kind, now_ms)
     @cython.locals(cached=CacheEntry)
     cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t cleared_at)
-    @cython.locals(reading=CollectionLoad, existing=CollectionIndex)
+    @cython.locals(load=CollectionLoad, existing=CollectionIndex, is_done=bint)
     cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, cleared_at, bint first_page_only=*)
     cdef bint _advance_cleared_at(self, CollectionIndex collection, uint64_t cleared_at) except -1
-    cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, cleared_at)
+    cdef CollectionLoad _begin_load(self, bytes name, bytes digest, kind, cleared_at)
     @cython.locals(collection=CollectionIndex)
-    cdef bint _read_page(self, CollectionLoad reading, count) except -1
+    cdef bint _read_page(self, CollectionLoad load, count) except -1
     cdef bint _read_record(self, key, CollectionIndex collection) except -1
-    @cython.locals(oldest=CacheEntry)
+    cdef bint _is_registered(self, CollectionLoad load) except -1
+    cdef _finish_load(self, CollectionLoad load)
     cdef _touch(self, bytes digest, CacheEntry cached)
-    @cython.locals(size=Py_ssize_t, order_bytes=Py_ssize_t)
-    cdef _count(self, CacheEntry cached)
+    @cython.locals(oldest=CacheEntry, must_stay=bint)
+    cdef _shrink_to_limit(self, CacheEntry in_use)
+    @cython.locals(all_bytes=Py_ssize_t, index_bytes=Py_ssize_t, counted_bytes=Py_ssize_t)
+    cdef _recount(self, CacheEntry cached)
     cdef _free_spare(self, CacheEntry cached)
     @cython.locals(cached=CacheEntry)
     cdef _forget(self, bytes digest)

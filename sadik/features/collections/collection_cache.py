@@ -3,9 +3,24 @@
 A collection is loaded from the engine on first use, and every write keeps it up to date from then on
 (``kernels.collection_index``). Transactions and quorum reads (``quorum_reads.py``) use the cache.
 
-The *order* of a collection is its in-memory index. That of a large collection is treated like the key index,
-so only ``--memory-max`` limits it. Small collections, and *spare* bytes (long names and values, which can be
-reread from disk), have their own limit, which second-chance eviction enforces.
+A collection's memory is its *index* plus its *spare* bytes: long names and values, which can be dropped and
+reread from disk. A collection is *large* if its index has ``_LARGE_BYTES``. Like the engine's key index, such
+an index is limited only by ``--memory-max``. All else has the cache's own limit, with second-chance eviction:
+
+    CollectionIndex.bytes_used()  = index + spare
+    CacheEntry.counted_bytes      = spare if the collection is large, or else index + spare
+    CollectionCache.bytes_used    = the sum of counted_bytes
+
+A collection is in one of these states. Writes update it exactly while it is in ``_index``.
+
+    state    in _index  holder      is_whole  ends when
+    loading  yes        None        False     its last page is read, or another load of the key replaces it
+    cached   yes        CacheEntry  True      it is evicted
+    failed   yes        None        False     another load replaces it; a record of it was unreadable
+    evicted  no         None        any       the commands that still refer to it have finished
+
+Exactly the cached ones are in ``_entries``. One that ``is_outdated`` has failed to reread spare bytes, and
+its next use reloads it.
 
 An element's digest consists of the first ``half`` of its key's digest, and a ``low`` half of its own.
 Elements up to a collection's clear timestamp (``cleared_at``) are hidden.
@@ -18,6 +33,7 @@ from __future__ import annotations
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from enum import Enum, auto
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -58,21 +74,30 @@ _SHED_MAX: Final = 4096
 _TIGHT_SHARE: Final = 1 / 16
 """Near the node's memory limit, small collections keep this share of the cache."""
 _SPARSE_RECORDS: Final = 16
-"""A collection with more stored records per live element is mostly tombstones."""
+"""A collection with more stored records per live element than this is mostly tombstones."""
 _LARGE_BYTES: Final = 256 * 1024
-"""A collection of this size counts as large. A smaller one without tombstones loads in a millisecond."""
+"""A collection below this size loads in a millisecond, unless it has many tombstones."""
+_HUGE_BYTES: Final = 16 << 20
+"""A collection with a larger index keeps no spare bytes, which would cover too few of its elements."""
 _LONG_BYTES: Final = 32
 """A name or value may be left on disk if that saves at least this many bytes of memory."""
-_KEPT_BYTES: Final = 16 << 20
-"""One collection keeps at most this many bytes of long names and values in memory."""
+_SPARE_BYTES_MAX: Final = 16 << 20
+"""One collection keeps at most this many spare bytes."""
 _SPARE_BYTES_MIN: Final = 64 * 1024
-"""Eviction drops only the long names and values of a collection that has this many bytes of them."""
+"""Instead of evicting a collection with this many spare bytes, the cache drops only those."""
 _READ_BYTES_MIN: Final = 256 << 20
 """One command may read this much of a collection, or the size of the cache if that is more."""
-ORDER_BYTES: Final = 150
-"""The approximate memory of one element in the order of a large collection."""
+ELEMENT_INDEX_BYTES: Final = 150
+"""The approximate memory of one element in the index of a large collection."""
 
 _EMPTY_VIEW: Final = typed.View(0, -1, -1, None, None)
+
+
+class LoadStep(Enum):
+    """The result of one step of ``CollectionCache.read``."""
+
+    MORE = auto()
+    DONE = auto()
 
 
 @no_gc
@@ -82,13 +107,14 @@ class PeerProgress:
 
     Attributes:
         incarnation, mark: The incarnation of the peer's cache entry, and a sequence number in it.
-        unshared: This node's fingerprint, if the peer's differed although the peer had no new elements; or 0.
-        other: The progress of the next peer. A short linked list takes less memory than a dictionary.
+        unexplained_fingerprint: This node's fingerprint of the elements, if at the last comparison the peer's
+            differed although the peer had no new elements; otherwise 0.
+        next_peer: The next item of a short linked list, which takes less memory than a dictionary.
     """
 
-    def __init__(self, node: NodeId, other: PeerProgress | None) -> None:
-        self.node, self.other = node, other
-        self.incarnation = self.mark = self.unshared = 0
+    def __init__(self, node: NodeId, next_peer: PeerProgress | None) -> None:
+        self.node, self.next_peer = node, next_peer
+        self.incarnation = self.mark = self.unexplained_fingerprint = 0
 
 
 @no_gc
@@ -97,36 +123,39 @@ class CacheEntry:
     """A collection in memory.
 
     Attributes:
-        size: Its share of ``CollectionCache.bytes_used``, as of its last use.
-        order_bytes: The memory of its order at that time if the collection is large, or else 0.
+        counted_bytes: Its part of ``CollectionCache.bytes_used``, as of its last use.
+        large_index_bytes: The memory of its index at that time if the collection is large, or else 0.
         is_used: A local or remote command has used the collection again, so the next eviction skips it.
         incarnation: Identifies this entry. Sequence numbers (``CollectionIndex.mark``) are valid only within
             it.
-        known: The start of a linked list with one ``PeerProgress`` per peer; None if the list is empty.
+        peers: The start of a linked list with one ``PeerProgress`` per peer; None if the list is empty.
     """
 
     def __init__(self, collection: kernel.CollectionIndex, incarnation: int) -> None:
         self.collection = collection
         self.incarnation = incarnation
-        self.size = self.order_bytes = 0
+        self.counted_bytes = self.large_index_bytes = 0
         self.is_used = False
-        self.known: PeerProgress | None = None
+        self.peers: PeerProgress | None = None
         self._record: bytes | None = None
         self._view = _EMPTY_VIEW
 
     def progress_of(self, node: NodeId) -> PeerProgress:
         """Return the progress with a peer, which is created on first use."""
-        known = self.known
-        while known is not None and known.node != node:
-            known = known.other
-        if known is None:
-            known = self.known = PeerProgress(node, self.known)
-        return known
+        progress = self.peers
+        while progress is not None and progress.node != node:
+            progress = progress.next_peer
+        if progress is None:
+            progress = self.peers = PeerProgress(node, self.peers)
+        return progress
 
-    def note_progress(self, node: NodeId, incarnation: int, mark: int, unshared: int = 0) -> None:
+    def note_progress(
+        self, node: NodeId, incarnation: int, mark: int, unexplained_fingerprint: int = 0
+    ) -> None:
         """Record the last change of a peer's copy that this node has."""
-        known = self.progress_of(node)
-        known.incarnation, known.mark, known.unshared = incarnation, mark, unshared
+        progress = self.progress_of(node)
+        progress.incarnation, progress.mark = incarnation, mark
+        progress.unexplained_fingerprint = unexplained_fingerprint
 
     def view(self, flushed_at: int, now_ms: int) -> typed.View:
         """The cached view of the key's own record, which must be loaded."""
@@ -180,7 +209,7 @@ class CollectionCache(WriteObserver):
         hasher: ``BucketRegistry.hasher``.
 
     Attributes:
-        bytes_used: The memory of small collections, and of long names and values.
+        bytes_used: The memory of small collections, and the spare bytes of large ones.
         disk_reads: The elements that commands have read from the engine.
         keep_alive: Called during a long read, so that peers do not consider this node dead.
     """
@@ -201,16 +230,15 @@ class CollectionCache(WriteObserver):
         self._incarnation = 0
         self._on_unreadable = on_unreadable
         self._hasher = hasher
-        # ``_index`` has all collections that writes keep up to date, including those still being loaded. A
-        # completely loaded one is also in ``_entries``, and only then is its ``holder`` a ``CacheEntry``.
         self._index = kernel.Index()
         # Python's cycle collector cannot see into a collection, so a strong reference would leak a closed
         # node.
         self._proxy = weakref.proxy(self)
         # By the first half of the digest, in eviction order.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
-        # The large collections, and those whose load takes several steps, by the same half.
-        self._large: dict[bytes, kernel.CollectionIndex] = {}
+        # By the same half, the collections whose index is not in ``bytes_used``: those that have been large,
+        # and those whose load takes several steps.
+        self._outside_limit: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
         self.cold_reads = cold_reads_of(engine)
         self.keep_alive: Callable[[], None] = lambda: None
@@ -224,11 +252,11 @@ class CollectionCache(WriteObserver):
 
     def large_bytes_now(self) -> int:
         """The memory of the large collections at this moment, also of those that are being loaded."""
-        return sum([collection.bytes_used() for collection in self._large.values()])
+        return sum([collection.bytes_used() for collection in self._outside_limit.values()])
 
-    def some(self, count: int) -> list[kernel.CollectionIndex]:
-        """Return a sample: up to ``count`` large collections, and up to ``count`` of the newest entries."""
-        halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
+    def sample(self, count: int) -> list[kernel.CollectionIndex]:
+        """Return up to ``count`` large collections, and up to ``count`` of the newest entries."""
+        halves = dict.fromkeys([*islice(self._outside_limit, count), *islice(reversed(self._entries), count)])
         return [self._entries[half].collection for half in halves if half in self._entries]
 
     def update(self, batch: columns.Batch) -> None:
@@ -240,9 +268,9 @@ class CollectionCache(WriteObserver):
         self._index.prefetch(digests)
 
     def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
-        """Whether a collection has a live element, according to the cache or else to the engine."""
-        if (known := self._has_cached_elements(record)) is not None:
-            return known
+        """Return True if a collection has a live element, according to the cache or else to the engine."""
+        if (has_cached := self._has_cached_elements(record)) is not None:
+            return has_cached
         names = search_elements(self._engine, bucket, record, clock.wall_ms())
         return any(name is not None for name in names)
 
@@ -268,7 +296,9 @@ class CollectionCache(WriteObserver):
 
     def remove(self, digests: Sequence[bytes]) -> None:
         """Drop removed records, of elements or of keys, from the cached collections."""
-        for digest in digests if len(self._index) else ():
+        if not len(self._index):
+            return
+        for digest in digests:
             collection = self._index.get(digest)
             if collection is None:
                 continue
@@ -281,38 +311,41 @@ class CollectionCache(WriteObserver):
             elif (cached := self._entries.get(digest[:8])) is not None:
                 # The peers still have the element, and their deltas would not resend it, so reset the
                 # progress.
-                cached.known = None
+                cached.peers = None
 
     def clear(self) -> None:
         """Evict all collections, because records were removed without a call of ``remove``."""
         for half in list(self._entries):
             self._forget(half + bytes(8))
 
-    def shed(self, wanted_bytes: int, ages: bool) -> None:
+    def shed(self, wanted_bytes: int, evicts_unused: bool) -> None:
         """Evict collections, the oldest first, because the node is short of memory.
 
-        Large collections that are in use stay, and so do small ones up to a share of the cache. A collection
-        that is mostly tombstones always stays: evicting it would free little, and reloading it would scan
-        them all.
+        Collections that are slow to reload stay while they are in use, and so do the others up to a share of
+        the cache. A collection that is mostly tombstones always stays: evicting it would free little, and
+        reloading it would scan them all.
 
         Args:
-            ages: Also evict the collections that were not used since the last call with this flag.
+            evicts_unused: Also evict the collections that were not used since the last call with this flag.
         """
         records = self._engine.statistics().large_collections
         for half in list(islice(self._entries, _SHED_MAX)):
             cached = self._entries[half]
-            is_large = cached.collection.bytes_whole() >= _LARGE_BYTES
-            is_surplus = not is_large and self.bytes_used > _TIGHT_SHARE * self._bytes_max
+            # ``bytes_whole`` also counts the names and values that were left on disk.
+            is_slow_to_reload = cached.collection.bytes_whole() >= _LARGE_BYTES
+            is_surplus = not is_slow_to_reload and self.bytes_used > _TIGHT_SHARE * self._bytes_max
+            is_unused = evicts_unused and not cached.is_used
             is_sparse = records.get(half, 0) > _SPARSE_RECORDS * len(cached.collection)
-            if (is_surplus or (ages and not cached.is_used)) and not is_sparse:
+            if (is_surplus or is_unused) and not is_sparse:
                 wanted_bytes -= cached.collection.bytes_used()
                 self._forget(half + bytes(8))
                 if wanted_bytes <= 0:
                     return
             else:
-                if is_large:
+                if is_slow_to_reload:
                     self._free_spare(cached)
-                cached.is_used &= not ages
+                if evicts_unused:
+                    cached.is_used = False
                 self._entries.move_to_end(half)
 
     def get(self, digest: bytes) -> CacheEntry | None:
@@ -355,17 +388,19 @@ class CollectionCache(WriteObserver):
         if existing is not None and existing.holder is None:
             # Another reader has begun.
             return None
-        reading = self._begin(name, digest, kind, cleared_at)
+        load = self._begin_load(name, digest, kind, cleared_at)
         try:
-            if self._read_page(reading, _FIRST_KEYS) or (
-                not first_page_only and self._read_page(reading, _PAGE_KEYS)
-            ):
-                return reading.collection
+            is_done = self._read_page(load, _FIRST_KEYS)
+            if not is_done and not first_page_only:
+                is_done = self._read_page(load, _PAGE_KEYS)
         except ColdRead:
             self._forget(digest)
             raise
-        self._forget(digest)
-        return None
+        if not is_done:
+            self._forget(digest)
+            return None
+        self._finish_load(load)
+        return load.collection
 
     def _advance_cleared_at(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
         """Hide a collection's elements up to a clear timestamp. False if it must be reloaded instead.
@@ -374,76 +409,85 @@ class CollectionCache(WriteObserver):
         that hides only some versions of an element, and a collection that has failed to read an element from
         disk (``is_outdated``).
         """
-        is_raised = cleared_at == collection.cleared_at or (
-            cleared_at > collection.cleared_at and collection.advance_cleared_at(cleared_at)
-        )
-        return is_raised and not collection.is_outdated
+        if cleared_at < collection.cleared_at:
+            return False
+        if cleared_at > collection.cleared_at and not collection.advance_cleared_at(cleared_at):
+            return False
+        return not collection.is_outdated
 
     def read(
         self, key: HashedKey, kind: int, cleared_at: int
-    ) -> Iterator[tuple[kernel.CollectionIndex, ColdRead | bool]]:
-        """Load a collection page by page, and yield the elements so far with a state.
+    ) -> Iterator[tuple[kernel.CollectionIndex, LoadStep | ColdRead]]:
+        """Load a collection page by page, and yield the elements so far with the result of each step.
 
-        The state is True for the last step, False if more follow, or a ``ColdRead`` whose data the caller
-        must fetch. The result is not ``is_whole`` if some record is unreadable, or another reader has
-        replaced it. Raises ``LimitReached`` if the node has no memory for its order.
+        After a ``ColdRead``, the caller must fetch its data. The collection is not ``is_whole`` in the end if
+        some record is unreadable, or if it was evicted meanwhile. Raises ``LimitReached`` if the node has no
+        memory for its index.
         """
-        reading, is_first = self._begin(key.name, key.digest, kind, cleared_at), True
+        load = self._begin_load(key.name, key.digest, kind, cleared_at)
+        count = _FIRST_KEYS
         while True:
-            state: ColdRead | bool
+            step: LoadStep | ColdRead
             try:
-                state = self._read_page(reading, _FIRST_KEYS if is_first else _PAGE_KEYS)
+                step = LoadStep.DONE if self._read_page(load, count) else LoadStep.MORE
             except ColdRead as cold:
-                state = cold
-            if state is True:
-                yield reading.collection, True
-                return
-            # Yield after each page except the small first one, and whenever a disk read is needed.
-            if state or not is_first:
-                if self._index.get(key.digest) is reading.collection:
-                    self._large[key.digest[:8]] = reading.collection
-                yield reading.collection, state
-            is_first = False
+                step = cold
+            if step is LoadStep.DONE:
+                break
+            # The small first page is not worth a pause.
+            if step is not LoadStep.MORE or count != _FIRST_KEYS:
+                if self._is_registered(load):
+                    self._outside_limit[key.digest[:8]] = load.collection
+                yield load.collection, step
+            count = _PAGE_KEYS
+        self._finish_load(load)
+        yield load.collection, LoadStep.DONE
 
-    def _begin(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CollectionLoad:
+    def _begin_load(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CollectionLoad:
         """Start loading a collection, and evict any earlier copy of it."""
         collection = kernel.CollectionIndex(name, kind, cleared_at, amounts.add_up, self._hasher)
-        read, kept = ElementReader(self._proxy, digest), min(_KEPT_BYTES, self._bytes_max // 4)
-        collection.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
+        spare_bytes_max = min(_SPARE_BYTES_MAX, self._bytes_max // 4)
+        read_bytes_max = max(_READ_BYTES_MIN, self._bytes_max)
+        collection.use_disk(ElementReader(self._proxy, digest), _LONG_BYTES, spare_bytes_max, read_bytes_max)
         if self._index.get(digest) is not None:
             self._forget(digest)
         # Register the collection before the first page, so that no write between pages is missed.
         self._index.add(digest, collection)
         # An engine ``in_doubt`` has lost a region of its log, which may have held any of the elements.
-        return CollectionLoad(digest, collection, not self._engine.in_doubt)
+        is_intact = not self._engine.in_doubt
+        return CollectionLoad(digest, collection, is_intact)
 
-    def _read_page(self, reading: CollectionLoad, count: int) -> bool:
+    def _is_registered(self, load: CollectionLoad) -> bool:
+        """Return False if a load's collection has been evicted or replaced, and so has missed writes."""
+        return self._index.get(load.digest) is load.collection
+
+    def _read_page(self, load: CollectionLoad, count: int) -> bool:
         """Read some more elements; True if they were the last ones."""
-        collection, digest = reading.collection, reading.digest
+        collection, digest = load.collection, load.digest
         taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
             # No space is excluded, and records with only tombstones are skipped.
-            self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES, (), False)
+            self._engine.scan_packed(load.after, load.last, count, _PAGE_BYTES, (), False)
         )
         collection.load(taken, digests, names, name_lengths, values, value_lengths)
         if unreadable:
-            reading.is_intact = False
-            self.cold_reads.attempt(partial(self._report_unreadable, reading.after, last), False)
-        reading.after = last
+            load.is_intact = False
+            self.cold_reads.attempt(partial(self._report_unreadable, load.after, last), defers=False)
+        load.after = last
         if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
             self._forget(digest)
             raise LimitReached(
                 "the node has too little memory to index this collection: raise --memory-max, delete keys, "
                 "or read single elements"
             )
-        if last < reading.last:
-            return False
-        # A collection that has left the index meanwhile has missed writes, and must not be cached.
-        if reading.is_intact and self._index.get(digest) is collection:
-            collection.is_whole = True
+        return last >= load.last
+
+    def _finish_load(self, load: CollectionLoad) -> None:
+        """Cache a collection whose last page has been read, unless it may lack elements."""
+        if load.is_intact and self._is_registered(load):
+            load.collection.is_whole = True
             # Start at a random number, so that a peer's mark from before a restart matches no new entry.
             self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
-            self._touch(digest, CacheEntry(collection, self._incarnation))
-        return True
+            self._touch(load.digest, CacheEntry(load.collection, self._incarnation))
 
     def _read_record(self, key: HashedKey, collection: kernel.CollectionIndex) -> bool:
         """Load the key's own record into its collection; False if it is missing or unreadable."""
@@ -460,47 +504,54 @@ class CollectionCache(WriteObserver):
                     self._on_unreadable(entry.digest)
 
     def _touch(self, digest: bytes, cached: CacheEntry) -> None:
-        """Mark a collection as used, and evict others if the cache is over its limit."""
-        self._count(cached)
-        if cached.order_bytes:
-            self._large[digest[:8]] = cached.collection
-            if cached.order_bytes > _KEPT_BYTES and cached.size:
-                # The values that fit in memory are too small a part of so large a collection to be useful.
+        """Add an entry or mark it as used, and evict others if the cache is over its limit."""
+        self._recount(cached)
+        if cached.large_index_bytes:
+            self._outside_limit[digest[:8]] = cached.collection
+            if cached.large_index_bytes > _HUGE_BYTES and cached.counted_bytes:
                 self._free_spare(cached)
         if cached.collection.holder is None:
             self._entries[digest[:8]] = cached.collection.holder = cached
         else:
             cached.is_used = True
-        # Second chance: a used entry goes to the back once. The next time it is evicted, or only loses its
-        # spare bytes if they are many, if it is large, or if it is the one that the caller is about to use.
+        if self.bytes_used > self._bytes_max:
+            self._shrink_to_limit(cached)
+
+    def _shrink_to_limit(self, in_use: CacheEntry) -> None:
+        """Evict by second chance, but keep the entry that the caller is about to use.
+
+        The loop ends, because each visit of an entry clears its ``is_used``, frees its spare bytes, or evicts
+        it. A large entry without spare bytes counts 0, so at worst only ``in_use`` is left to count.
+        """
         while self.bytes_used > self._bytes_max:
             half = next(iter(self._entries))
             oldest = self._entries[half]
+            must_stay = oldest is in_use or oldest.large_index_bytes > 0
             if oldest.is_used:
                 oldest.is_used = False
-            elif oldest.collection.spare_bytes >= _SPARE_BYTES_MIN or oldest.order_bytes or oldest is cached:
+            elif must_stay or oldest.collection.spare_bytes >= _SPARE_BYTES_MIN:
                 self._free_spare(oldest)
             else:
                 self._forget(half + bytes(8))
                 continue
             self._entries.move_to_end(half)
             # Only the caller's collection is left, and it stays although it exceeds the limit.
-            if self.bytes_used == cached.size and not cached.collection.spare_bytes:
+            if self.bytes_used == in_use.counted_bytes and not in_use.collection.spare_bytes:
                 return
 
-    def _count(self, cached: CacheEntry) -> None:
-        """Update the memory accounting of an entry. A large collection's order is outside the limit."""
-        size = cached.collection.bytes_used()
-        order_bytes = size - cached.collection.spare_bytes
-        if order_bytes < _LARGE_BYTES:
-            order_bytes = 0
-        self.bytes_used += size - order_bytes - cached.size
-        cached.size, cached.order_bytes = size - order_bytes, order_bytes
+    def _recount(self, cached: CacheEntry) -> None:
+        """Update the memory accounting of an entry, and decide whether it is large."""
+        all_bytes = cached.collection.bytes_used()
+        index_bytes = all_bytes - cached.collection.spare_bytes
+        cached.large_index_bytes = index_bytes if index_bytes >= _LARGE_BYTES else 0
+        counted_bytes = all_bytes - cached.large_index_bytes
+        self.bytes_used += counted_bytes - cached.counted_bytes
+        cached.counted_bytes = counted_bytes
 
     def _free_spare(self, cached: CacheEntry) -> None:
         """Drop a collection's long names and values from memory. They are reread from disk on use."""
         cached.collection.free_spare()
-        self._count(cached)
+        self._recount(cached)
 
     def _read_element(self, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
         """Read an element's name and version set from the engine; None if it is missing or unreadable."""
@@ -508,7 +559,7 @@ class CollectionCache(WriteObserver):
         if not self.disk_reads % 256:
             self.keep_alive()
         # This read blocks, because the kernel cannot interrupt a comparison of names.
-        for entry in self.cold_reads.attempt(partial(self._engine.entries, half + low), False):
+        for entry in self.cold_reads.attempt(partial(self._engine.entries, half + low), defers=False):
             if entry.value is not None:
                 return entry.name, entry.value
             self._on_unreadable(entry.digest)
@@ -518,9 +569,9 @@ class CollectionCache(WriteObserver):
         """Evict a collection. Only the first half of ``digest`` matters."""
         cached = self._entries.pop(digest[:8], None)
         if cached is not None:
-            self.bytes_used -= cached.size
+            self.bytes_used -= cached.counted_bytes
             cached.collection.holder = None
-        self._large.pop(digest[:8], None)
+        self._outside_limit.pop(digest[:8], None)
         self._index.discard(digest)
 
 
@@ -544,7 +595,7 @@ def search_elements(
         for entry in engine.entries(bytes(page.digests)):
             is_live = False
             if entry.value is not None and entry.name.startswith(start) and bucket.owns_space(entry.space):
-                element = typed.look(entry.value, view.cleared_at, now_ms, True)
+                element = typed.look(entry.value, view.cleared_at, now_ms, element=True)
                 is_live = element.value is not None or element.total is not None
             yield entry.name[len(start) :] if is_live else None
         after, count = page.last, _SEARCH_KEYS

@@ -31,20 +31,20 @@ cdef class OtherReplicas:
 
 @cython.final
 cdef class CollectionComparison:
-    cdef object reference, fingerprint, record, done, fail, outcome
+    cdef object reference, elements_fingerprint, record_fingerprint, done, fail, outcome
     cdef bytes digest
     cdef CacheEntry cached
     cdef Py_ssize_t need, outstanding
-    cdef bint is_finished, has_miss
+    cdef bint is_finished, has_useless_answer
     cdef tuple nodes
 
 
 cdef class CollectionComparer:
-    cdef object _routes
+    cdef object _routes, _last_bucket, _last_n, _last_sizes
     cdef CollectionCache _cache
-    cdef dict _asked, _known
+    cdef dict _asked, _replicas_by_rule
     cdef BatchStore _store
-    cdef tuple _last
+    cdef OtherReplicas _last_replicas
     cdef Peers _peers
 
     @cython.locals(
@@ -54,14 +54,15 @@ cdef class CollectionComparer:
     cpdef set compare(self, routes, bucket, dict wanted, quorum_sizes, done, fail)
     @cython.locals(comparison=CollectionComparison, progress=PeerProgress, requests=list)
     cpdef ask(self, node, list asked)
-    cdef _count(self, CollectionComparison comparison, bint is_known)
+    cdef _count_answer(self, CollectionComparison comparison, bint counts)
     cdef _give_up(self, list asked)
-    @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t, frame=frames.Frame)
+    @cython.locals(asked=list, counting=list, answers=tuple, at=Py_ssize_t, frame=frames.Frame)
     cpdef _on_answers(self, replies)
-    @cython.locals(state=int, unshared=uint64_t, is_repeated=bint)
+    @cython.locals(state=int, unexplained=uint64_t, previous=uint64_t, is_in_range=bint)
     cdef bint _merge_delta(self, node, CollectionComparison asked, answer) except -1
     @cython.locals(
-        cached=CacheEntry, is_same=bint, collection=CollectionIndex, record=uint64_t, fingerprint=uint64_t
+        cached=CacheEntry, is_same=bint, collection=CollectionIndex, record_fingerprint=uint64_t,
+        elements_fingerprint=uint64_t
     )
     cdef _answer(self, request)
     @cython.locals(cache=CollectionCache, cached=CacheEntry, kind=int, cleared_at=uint64_t, store=BatchStore)

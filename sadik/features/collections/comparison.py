@@ -1,12 +1,17 @@
-"""The fast path of a collection's quorum read: a fingerprint check, with deltas for recent writes.
+"""The first attempt at a collection's quorum read: a fingerprint check, with deltas for recent writes.
 
 ``quorum_reads.py`` calls this module. All of a transaction's ``DeltaRequest``s for one node travel in one
-small NEWS message. Usually the replicas agree, and a request costs one fingerprint. Otherwise the replica
-sends the elements written since the requester's *mark*, a sequence number in the replica's cache entry. If it
-cannot, ``quorum_reads.py`` falls back to the *comparison by parts*, which finds the differing elements.
+small message, whose kind is called NEWS. Usually the replicas agree, and a request costs one fingerprint.
+Otherwise the replica sends a *delta*: the elements written since the requester's *mark*, a sequence number in
+the replica's cache entry. If that fails, ``quorum_reads.py`` falls back to the *comparison by parts*, a
+shallow Merkle tree that finds the differing elements and repairs both nodes.
 
 A response counts towards the quorum once this node has all that the replica has. The replica may still lack
-elements of this node, which are usually writes in flight.
+elements of this node, which are usually writes in flight. But if the same difference shows twice, the
+response does not count, so that the comparison by parts repairs the replica.
+
+A cached collection also holds its key's own version set, as ``CollectionIndex.record``. Assigning that
+attribute updates ``record_print``, its fingerprint, which is 0 while the version set is unknown.
 
 This module is compiled (``comparison.pxd``).
 """
@@ -16,7 +21,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from sadik.comms.messages import REPLY, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
@@ -41,7 +46,7 @@ from sadik.storage.cold_reads import ColdRead
 log = logging.getLogger("sadik.coordinator")
 
 _TIMEOUT_NS: Final = 500_000_000
-"""After this timeout plus a round trip, the comparison by parts takes over. Its error names silent nodes."""
+"""After this timeout plus a round trip, the comparison by parts takes over."""
 _SKEW_MS: Final = 1000
 """The assumed bound on the skew between the clocks of two nodes."""
 _ITEM_BYTES_MAX: Final = 256 * 1024
@@ -112,6 +117,7 @@ class OtherReplicas:
             local,
             routes.for_bucket(bucket).avoided,
         )
+        # A partition is the leading bits of a digest, at most 16.
         self._shift = 16 - view.partition_bits
         self._by_partition: list[Replicas | None] = [None] * (1 << view.partition_bits)
         # Most partitions have the same replicas as others, and then share one object.
@@ -135,8 +141,8 @@ class OtherReplicas:
 class CollectionComparison:
     """One quorum read of a collection, which succeeds once ``need`` replicas have nothing more to add.
 
-    ``outstanding`` counts the nodes that have yet to answer, and ``has_miss`` says that one has answered
-    without counting. ``fingerprint`` and ``record`` are this node's fingerprints at the start.
+    ``outstanding`` counts the nodes that have yet to answer, and ``has_useless_answer`` says that one has
+    answered without counting. The two fingerprints are this node's at the start.
 
     Args:
         done: Gets ``UNCHANGED``, or ``REPAIRED`` if those replicas have sent newer elements.
@@ -153,16 +159,14 @@ class CollectionComparison:
         fail: Callable[[CollectionRef], None],
     ) -> None:
         self.reference = reference
-        self.digest = reference[0]
+        self.digest, _, _ = reference
         self.cached = cached
         self.need = need
         self.nodes, self.outstanding = nodes, len(nodes)
-        self.fingerprint, self.record = (
-            self.cached.collection.fingerprint,
-            self.cached.collection.record_print,
-        )
+        self.elements_fingerprint = self.cached.collection.fingerprint
+        self.record_fingerprint = self.cached.collection.record_print
         self.outcome: ReadOutcome = UNCHANGED
-        self.is_finished = self.has_miss = False
+        self.is_finished = self.has_useless_answer = False
         self.done, self.fail = done, fail
 
 
@@ -176,9 +180,12 @@ class CollectionComparer:
         # By request: the node, its comparisons, and the time at which they were sent.
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
         self._routes: Routes | None = None
-        self._known: dict[tuple[RoutingRule, int, int], OtherReplicas] = {}
-        # The arguments and the result of the latest call of ``replicas``.
-        self._last: tuple[Any, ...] = ()
+        self._replicas_by_rule: dict[tuple[RoutingRule, int, int], OtherReplicas] = {}
+        # The latest call of ``replicas``, which saves computing the bucket's rule again.
+        self._last_bucket: Bucket | None = None
+        self._last_n: object = None
+        self._last_sizes: QuorumSizes | None = None
+        self._last_replicas: OtherReplicas | None = None
         peers.on_batch(Kind.NEWS, self._on_requests)
         peers.on_batch(Kind.NEWS | REPLY, self._on_answers)
         peers.watch(_ignore, self._on_link_down)
@@ -200,10 +207,12 @@ class CollectionComparer:
         Returns:
             The digests of the keys for which ``fail`` was not called immediately.
         """
-        replicas, covered = self.replicas(routes, bucket, quorum_sizes), set()
+        replicas = self.replicas(routes, bucket, quorum_sizes)
+        covered = set()
         by_node: dict[NodeId, list[CollectionComparison]] = {}
         for reference, key_record in wanted.items():
             need, others = replicas.of(key_record.digest)
+            # A record ``is_foreign`` if this node is not one of its primaries.
             cached = None if key_record.is_foreign else self._cache.get(key_record.digest)
             if cached is None or len(others) < need:
                 fail(reference)
@@ -213,7 +222,7 @@ class CollectionComparer:
             if need <= 0:
                 done(reference, UNCHANGED)
                 continue
-            # The request needs the fingerprint of the key's stored record, which is 0 until that is set.
+            # The request needs ``record_print``. ``base`` is the key's version set in the engine.
             if key_record.base and not cached.collection.record_print:
                 cached.collection.record = key_record.base
             comparison = CollectionComparison(reference, cached, others, need, done, fail)
@@ -229,26 +238,31 @@ class CollectionComparer:
     def replicas(self, routes: Routes, bucket: Bucket, quorum_sizes: QuorumSizes) -> OtherReplicas:
         """Return the cached ``OtherReplicas`` of a bucket for a read quorum."""
         if routes is not self._routes:
-            self._routes, self._known = routes, {}
-        elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
-            return self._last[3]  # type: ignore[no-any-return]
+            self._routes = routes
+            self._replicas_by_rule = {}
+        elif self._last_bucket is bucket and self._last_n is bucket.n and self._last_sizes is quorum_sizes:
+            assert self._last_replicas is not None
+            return self._last_replicas
+        # The rule includes the bucket's preference lists, so buckets with equal rules have the same replicas.
         cache_key = routes.inputs.rule(bucket), quorum_sizes.r, quorum_sizes.pr
-        if cache_key not in self._known:
-            self._known[cache_key] = OtherReplicas(routes, bucket, quorum_sizes)
-        self._last = bucket, bucket.n, quorum_sizes, self._known[cache_key]
-        return self._known[cache_key]
+        if cache_key not in self._replicas_by_rule:
+            self._replicas_by_rule[cache_key] = OtherReplicas(routes, bucket, quorum_sizes)
+        self._last_bucket, self._last_n, self._last_sizes = bucket, bucket.n, quorum_sizes
+        self._last_replicas = self._replicas_by_rule[cache_key]
+        return self._last_replicas
 
     def ask(self, node: NodeId, asked: list[CollectionComparison]) -> None:
         """Send the requests of some comparisons to a node in one message."""
-        request, requests = self._peers.next_request(), []
+        request = self._peers.next_request()
+        requests = []
         for comparison in asked:
             progress = comparison.cached.progress_of(node)
             requests.append(
                 DeltaRequest(
                     comparison.digest,
                     comparison.cached.collection.kind,
-                    comparison.record,
-                    comparison.fingerprint,
+                    comparison.record_fingerprint,
+                    comparison.elements_fingerprint,
                     progress.incarnation,
                     progress.mark,
                 )
@@ -258,32 +272,35 @@ class CollectionComparer:
         else:
             self._give_up(asked)
 
-    def _count(self, comparison: CollectionComparison, is_known: bool) -> None:
+    def _count_answer(self, comparison: CollectionComparison, counts: bool) -> None:
         """Count one node's answer, and end the comparison once its result is known."""
         comparison.outstanding -= 1
-        comparison.need -= is_known
-        comparison.has_miss |= not is_known
+        if counts:
+            comparison.need -= 1
+        else:
+            comparison.has_useless_answer = True
         self._end_if_decided(comparison)
 
     def _end_if_decided(self, comparison: CollectionComparison) -> None:
         """Call ``done`` or ``fail`` once a comparison has its quorum, or can no longer get it."""
-        if not comparison.is_finished and (
-            comparison.need <= 0 or comparison.outstanding < comparison.need or self._is_stalled(comparison)
-        ):
-            comparison.is_finished = True
-            if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:
-                comparison.done(comparison.reference, comparison.outcome)
-            else:
-                comparison.fail(comparison.reference)
+        if comparison.is_finished:
+            return
+        if 0 < comparison.need <= comparison.outstanding and not self._is_stalled(comparison):
+            return
+        comparison.is_finished = True
+        if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:
+            comparison.done(comparison.reference, comparison.outcome)
+        else:
+            comparison.fail(comparison.reference)
 
     def _is_stalled(self, comparison: CollectionComparison) -> bool:
-        """Whether one response has not counted and another replica is silent, so that waiting is futile."""
-        return comparison.has_miss and any(self._peers.is_silent(node) for node in comparison.nodes)
+        """Return True if one answer was useless and another replica is silent, so that waiting is futile."""
+        return comparison.has_useless_answer and any(self._peers.is_silent(node) for node in comparison.nodes)
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
         """Count one node's missing answer against each of its comparisons."""
         for comparison in asked:
-            self._count(comparison, False)
+            self._count_answer(comparison, counts=False)
 
     def on_tick(self, now_ns: int) -> None:
         """Fail the requests that have timed out, so that the comparison by parts takes over."""
@@ -301,7 +318,8 @@ class CollectionComparer:
 
     def _fail_requests(self, requests: Sequence[int]) -> None:
         for request in requests:
-            self._give_up(self._asked.pop(request)[1])
+            _, asked, _ = self._asked.pop(request)
+            self._give_up(asked)
 
     def _on_answers(self, replies: Sequence[tuple[NodeId, Frame]]) -> None:
         """Merge the deltas in the replies of other nodes, and count them towards their quorums."""
@@ -310,46 +328,49 @@ class CollectionComparer:
             sender, asked, _ = self._asked.get(request, (None, [], 0))
             if sender != node:
                 continue
+            # The request can no longer time out, so both paths below must count it for each comparison.
             del self._asked[request]
             try:
                 answers = decoded(payload, CollectionDeltas).answers
                 if len(answers) != len(asked):
                     raise ProtocolError(f"got {len(answers)} collection deltas for {len(asked)} requests")
-                known = [self._merge_delta(node, asked[at], answers[at]) for at in range(len(asked))]
+                counting = [self._merge_delta(node, asked[at], answers[at]) for at in range(len(asked))]
             except (ProtocolError, StorageError) as error:
                 log.warning("cannot apply the collection deltas from node %s: %s", node, error)
                 self._give_up(asked)
                 continue
             for at in range(len(asked)):
-                self._count(asked[at], known[at])
+                self._count_answer(asked[at], counting[at])
 
     def _merge_delta(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
-        """Merge a response's elements. Returns whether this node now has all that the other node has."""
+        """Merge a response's elements. Returns True if the response counts towards the quorum."""
         state = answer.state
         if state not in (_SAME, _DELTA):
             return False
-        unshared = 0
+        unexplained = 0
         if answer.items:
-            for key, name, _ in answer.items:
-                collection = asked.cached.collection
-                if key[:8] != asked.digest[:8] or not is_element(
-                    collection.key, key, name, collection.hasher
-                ):
+            collection = asked.cached.collection
+            for element_digest, name, _ in answer.items:
+                is_in_range = element_digest[:8] == asked.digest[:8]
+                if not (is_in_range and is_element(collection.key, element_digest, name, collection.hasher)):
                     raise ProtocolError("a delta contains an element of another collection")
             asked.outcome = ReadOutcome.REPAIRED
-            # A status above KNOWN means that the element was rejected, so this node still lacks it.
+            # The merge gives a status per item. One above KNOWN is a rejection, so this node still lacks it.
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
         elif state == _DELTA:
             # The fingerprints differ although the replica has no new element, so it lacks a write.
-            unshared = asked.fingerprint
-        # The same unexplained difference twice is not a write in flight. The comparison by parts repairs it.
-        is_repeated = unshared != 0 and asked.cached.progress_of(node).unshared == unshared
-        asked.cached.note_progress(node, answer.incarnation, answer.mark, unshared)
-        return not is_repeated or self._is_near_expiry(asked.cached)
+            unexplained = asked.elements_fingerprint
+        previous = asked.cached.progress_of(node).unexplained_fingerprint
+        asked.cached.note_progress(node, answer.incarnation, answer.mark, unexplained)
+        if unexplained and unexplained == previous:
+            # The same difference twice is not a write in flight. Unless clock skew explains it, the replica
+            # needs the repair of a comparison by parts.
+            return self._is_near_expiry(asked.cached)
+        return True
 
     def _is_near_expiry(self, cached: CacheEntry) -> bool:
-        """Whether a field expires about now, so that replicas differ because their clocks do."""
+        """Return True if a field expires about now, so that replicas differ because their clocks do."""
         now_ms = wall_ms(self._store.clock)
         has_just_expired = cached.collection.expired_at_ms > max(0, now_ms - _SKEW_MS)
         return has_just_expired or cached.collection.count_expired(now_ms + _SKEW_MS) > 0
@@ -377,22 +398,23 @@ class CollectionComparer:
 
     def _answer(self, request: DeltaRequest) -> CollectionDelta:
         """Compare a requester's fingerprints with the cached collection, and return any delta."""
-        cached, record, fingerprint = self._cache.get(request.digest), request.record, request.fingerprint
+        record_fingerprint, elements_fingerprint = request.record, request.fingerprint
+        cached = self._cache.get(request.digest)
         if cached is not None and cached.collection.next_expiry() >= 0:
             cached.collection.expire(wall_ms(self._store.clock))
-        is_same = cached is not None and cached.collection.fingerprint == fingerprint
+        is_same = cached is not None and cached.collection.fingerprint == elements_fingerprint
         # The cached collection may lag behind its key's record, for example after a delete or an expiry. If
         # the records still differ after a refresh, the nodes may disagree on the clear timestamp, which a
         # delta of elements cannot settle.
-        if cached is None or not is_same or cached.collection.record_print != record:
+        if cached is None or not is_same or cached.collection.record_print != record_fingerprint:
             cached = self._refreshed(request)
-            if cached is None or cached.collection.record_print != record:
+            if cached is None or cached.collection.record_print != record_fingerprint:
                 return CollectionDelta(_NO_DELTA)
-            is_same = cached.collection.fingerprint == fingerprint
+            is_same = cached.collection.fingerprint == elements_fingerprint
         cached.is_used = True
         collection = cached.collection
         # A fingerprint of 0 means that the key's record is unknown, so two of them prove no agreement.
-        if collection.kind != request.kind or not record:
+        if collection.kind != request.kind or not record_fingerprint:
             return CollectionDelta(_NO_DELTA)
         if is_same:
             return CollectionDelta(_SAME, cached.incarnation, collection.mark())
@@ -400,8 +422,9 @@ class CollectionComparer:
         changed = collection.since(request.mark) if request.incarnation == cached.incarnation else None
         if changed is None:
             return CollectionDelta(_NO_DELTA)
-        keys = b"".join([request.digest[:8] + low for low in changed])
-        entries = self._store.engine.entries(keys, _ITEM_BYTES_MAX)
+        # ``changed`` has the second halves of digests. An element shares the first half with its key.
+        digests = b"".join([request.digest[:8] + low for low in changed])
+        entries = self._store.engine.entries(digests, _ITEM_BYTES_MAX)
         items = tuple(
             [(entry.digest, entry.name, entry.value) for entry in entries if entry.value is not None]
         )
@@ -415,11 +438,11 @@ class CollectionComparer:
         """Return the requested collection as of its key's current record. A small one is loaded first."""
         store, cache, key_digest = self._store, self._cache, request.digest
         entries = store.engine.entries(key_digest)
-        if not entries or (record := entries[0].value) is None:
+        if not entries or (stored := entries[0].value) is None:
             return None
         name = entries[0].name
         bucket, now_ms = store.bucket(bucket_of(name)), wall_ms(store.clock)
-        kind, _, cleared_at, _, _, _, _ = typed.glance(record, bucket.flushed_at, now_ms, False)
+        kind, _, cleared_at, _, _, _, _ = typed.glance(stored, bucket.flushed_at, now_ms, element=False)
         if kind != request.kind:
             return None
         try:
@@ -429,13 +452,13 @@ class CollectionComparer:
         except LimitReached:
             return None
         if cached is not None:
-            cached.collection.record = record
+            cached.collection.record = stored
             cached.collection.expire(now_ms)
         return cached
 
 
 def is_element(key: bytes, element_digest: bytes, name: bytes, hasher: Hasher | None) -> bool:
-    """Whether ``name`` is an element of the key named ``key``, and matches ``element_digest``."""
+    """Return True if ``name`` is an element of the key named ``key``, and matches ``element_digest``."""
     # The first half of the digest is that of the key, and may depend on the key's tag.
     return name.startswith(key) and digest.name_digest(name, b"", hasher)[8:] == element_digest[8:]
 

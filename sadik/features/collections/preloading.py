@@ -1,7 +1,7 @@
 """A background worker that loads large lists, sorted sets and streams into the collection cache.
 
 Loading the index of millions of elements takes longer than a request may wait. Such a collection is uncached
-only after a restart, or if clients have done nothing but add to it.
+after a restart, after an eviction for lack of memory, or if clients have done nothing but add to it.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from sadik.features.collections.collection_cache import ORDER_BYTES, CollectionCache
+from sadik.features.collections.collection_cache import ELEMENT_INDEX_BYTES, CollectionCache
 from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.kernels import typed
 from sadik.node.background import BackgroundWorker
@@ -34,7 +34,7 @@ class Preloader(BackgroundWorker):
 
     def is_warm(self) -> bool:
         """False while requests would wait for a collection that is being loaded."""
-        # After an error the load may never end, so nobody should wait for it.
+        # After the first error, loads may never succeed, so nobody waits for them any more.
         return self._is_warm or self.status.errors > 0
 
     async def _run(self) -> None:
@@ -48,7 +48,7 @@ class Preloader(BackgroundWorker):
             for half, records in store.engine.statistics().large_collections.items():
                 # ``used_bytes`` already includes a reserve for such an index. A ``bytes_max`` of 0 is no
                 # limit.
-                needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
+                needed = memory.used_bytes + max(0, ELEMENT_INDEX_BYTES * records - memory.reserved_bytes)
                 is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
                 if records >= _RECORDS_MIN and half not in tried_ns and not is_tight:
                     tried_ns[half], self._is_warm = now_ns, False
@@ -61,9 +61,11 @@ class Preloader(BackgroundWorker):
         store = self._store
         if self._cache.get(digest) is not None:
             return
-        for name in [entry.name for entry in store.engine.scan(*range_of(digest), 1) if entry.value]:
-            bucket, key = store.buckets.of_record(name), key_of(name)
-            (record,) = store.records([(bucket, key)]).values()
-            if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
-                hashed_key = HashedKey.of(bucket, key)
-                await self._reader.indexed(hashed_key, record.view.kind, record.view.cleared_at)
+        # The name of any one record in the range gives the bucket and the key.
+        entries = store.engine.scan(*range_of(digest), 1)
+        if not entries or not entries[0].value:
+            return
+        bucket, key = store.buckets.of_record(entries[0].name), key_of(entries[0].name)
+        (record,) = store.records([(bucket, key)]).values()
+        if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
+            await self._reader.indexed(HashedKey.of(bucket, key), record.view.kind, record.view.cleared_at)

@@ -1,14 +1,14 @@
 """Quorum reads of whole collections, for commands that need all elements or their order.
 
 ``features/transactions/quorum.py`` calls ``CollectionReader.compare``. This node takes its own elements from
-its cache (``collection_cache.py``), and first tries the fast path in ``comparison.py``. If that fails, it
-runs the *comparison by parts* with the other replicas, which works like a shallow Merkle tree:
+its cache (``collection_cache.py``), and first tries the fingerprints and deltas of ``comparison.py``. If
+they fail, it runs the *comparison by parts* with the other replicas, which works like a shallow Merkle tree:
 
 1. This node sends the fingerprint of the whole collection. If the replica's differs, it replies with one
    fingerprint for each *part*, a range of element digests.
 2. For the parts that differ, this node sends the fingerprints of their elements. The replica replies with its
    version sets of the elements that differ.
-3. This node stores the sets that it lacked, and sends a primary those that it lacks (read repair).
+3. This node stores the sets that it lacked, and sends a primary the sets that the primary lacks.
 
 Both nodes must use the same clear timestamp (``cleared_at``), up to which elements are hidden. If the replica
 knows a later one, the read starts again.
@@ -39,7 +39,7 @@ from sadik.errors import (
     QuorumMissed,
     SadikError,
 )
-from sadik.features.collections.collection_cache import CollectionCache
+from sadik.features.collections.collection_cache import CollectionCache, LoadStep
 from sadik.features.collections.comparison import CollectionComparer, is_element
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, ReadOutcome
 from sadik.features.collections.replica_clocks import ReplicaClocks
@@ -57,15 +57,18 @@ from sadik.node.hooks import Feature
 from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.repair.hints.store import HintStore
+from sadik.storage.cold_reads import ColdRead
 
 log = logging.getLogger("sadik.coordinator")
 
 _PART_ELEMENTS: Final = 32
 """A part has about this many elements. If a part differs, the fingerprints of its elements are sent."""
 _BITS_MAX: Final = 12
-_FINGERPRINTS_MAX: Final = 4096
+_ENTRIES_MAX: Final = 4096
+"""A request of step 2 takes no further part once it has this many entries."""
 _REPLY_BYTES: Final = 4 * 1024 * 1024
-_FINGERPRINT_BYTES: Final = 16
+_ENTRY_BYTES: Final = 16
+"""An element's *entry* in step 2: the second half of its digest (``low``), and then its fingerprint."""
 _CONCURRENT_MAX: Final = 64
 """The most concurrent comparisons by parts. Further ones wait, because calls to other nodes are limited."""
 
@@ -76,9 +79,8 @@ class CollectionRequest(Packed, array_like=True, frozen=True):
     Attributes:
         fingerprint: The fingerprint of the requester's elements.
         bits, parts, fingerprints: Set in the follow-up request if the fingerprints differ. ``parts`` lists
-            some of the ``2**bits`` parts. ``fingerprints`` has 16 bytes for each of their elements: the
-            second half of the digest, and the fingerprint. The reply has the replica's version sets of the
-            elements that differ.
+            some of the ``2**bits`` parts. ``fingerprints`` has an entry for each of their elements. The reply
+            has the replica's version sets of the elements that differ.
     """
 
     bucket: bytes
@@ -149,7 +151,7 @@ class CollectionReader(Feature):
         self._cache, self.replicas = cache, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._comparison_slots = asyncio.Semaphore(_CONCURRENT_MAX)
-        # The timeout here is a placeholder: each call passes the remaining time of its request.
+        # MEMBERS refers to the members of a collection. Each call passes its own timeout.
         self._endpoint = Endpoint(
             peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
         )
@@ -175,8 +177,8 @@ class CollectionReader(Feature):
         Returns:
             The digests of the keys that get such a request, which compares the key's record, too.
         """
-        for reference in wanted:
-            if reference[1] == CLOCKS:
+        for _, kind, _ in wanted:
+            if kind == CLOCKS:
                 wanted = self._learn_clocks(bucket, wanted, quorum_sizes, deadline_ns, done)
                 break
 
@@ -189,11 +191,11 @@ class CollectionReader(Feature):
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-        # The fast path compares only cached collections, and would miss elements in this node's hints.
-        if not (
-            self._hints.has_sets
-            and self._hints.may_have_sets(b"".join([reference[0] for reference in wanted]))
-        ):
+        # ``comparison.py`` compares only cached collections, and would miss elements in this node's hints.
+        may_have_hints = self._hints.has_sets and self._hints.may_have_sets(
+            b"".join([key_digest for key_digest, _, _ in wanted])
+        )
+        if not may_have_hints:
             return self._comparison.compare(
                 self._batches.routes, bucket, wanted, quorum_sizes, done, by_parts
             )
@@ -258,8 +260,9 @@ class CollectionReader(Feature):
         local = LocalCopy(collection, is_replica, {})
         if self._hints.may_have_sets(hashed_key.digest):
             local.extra_sets.update(self._hints.elements(hashed_key.digest))
-            for key, (name, _) in local.extra_sets.items():
-                collection.put(key, name, self._sets(local, [key])[key][1])
+            for digest, (name, _) in local.extra_sets.items():
+                _, merged = self._sets(local, [digest])[digest]
+                collection.put(digest, name, merged)
         collection.expire(self._store.clock.wall_ms())
         return local
 
@@ -273,18 +276,25 @@ class CollectionReader(Feature):
             if (other := self._loading.get(hashed_key.digest)) is not None:
                 await other
                 continue
-            steps, cold_reads = cache.read(hashed_key, kind, cleared_at), cache.cold_reads
             done = self._loading[hashed_key.digest] = asyncio.get_running_loop().create_future()
             try:
-                while True:
-                    collection, state = cold_reads.attempt(steps.__next__)
-                    if state is True:
-                        return collection
-                    # ``state`` is a ``ColdRead`` whose pages a thread must fetch, or False between two pages.
-                    await (result_of(partial(cold_reads.fetch, state)) if state else asyncio.sleep(0))
+                return await self._load(hashed_key, kind, cleared_at)
             finally:
                 del self._loading[hashed_key.digest]
                 done.set_result(None)
+
+    async def _load(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
+        """Load a collection into the cache, and let other clients run between its pages."""
+        cold_reads = self._cache.cold_reads
+        steps = self._cache.read(hashed_key, kind, cleared_at)
+        while True:
+            collection, step = cold_reads.attempt(steps.__next__)
+            if step is LoadStep.DONE:
+                return collection
+            if isinstance(step, ColdRead):
+                await result_of(partial(cold_reads.fetch, step))
+            else:
+                await asyncio.sleep(0)
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
         """The name and version set of each of these elements that this node knows."""
@@ -292,10 +302,13 @@ class CollectionReader(Feature):
         if local.is_replica:
             for entry in self._store.engine.entries(b"".join(digests)):
                 sets[entry.digest] = (entry.name, entry.value or b"")
-        for key in digests if local.extra_sets else ():
-            if key in local.extra_sets:
-                name, version_set = local.extra_sets[key]
-                sets[key] = (name, versions.merge(sets[key][1], version_set) if key in sets else version_set)
+        for digest in digests:
+            if digest in local.extra_sets:
+                name, version_set = local.extra_sets[digest]
+                if digest in sets:
+                    _, stored = sets[digest]
+                    version_set = versions.merge(stored, version_set)
+                sets[digest] = (name, version_set)
         return sets
 
     async def _quorum_read(
@@ -304,50 +317,55 @@ class CollectionReader(Feature):
         """Read a collection from R replicas. Returns this node's merged copy, or ``CLEARED_LATER``."""
         view, properties = self._batches.view, hashed_key.bucket.properties
         targets = view.targets(properties.n, hashed_key.bucket.name)
-        partition, by_site = (
-            view.partition_of(hashed_key.digest),
-            self._batches.routes.local_quorums(hashed_key.bucket),
-        )
+        partition = view.partition_of(hashed_key.digest)
+        local_quorums = self._batches.routes.local_quorums(hashed_key.bucket)
         local = await self._local_copy(hashed_key, kind, cleared_at)
-        need, live = site_quorums.read_quorum(targets, partition, quorum_sizes.r, by_site)
-        # This node's copy counts as a response only if it may vote, and has no unreadable element.
-        received = int(view.me in live and local.visible.is_whole)
-        reachable = selection.live_primaries(targets, partition)
-        if reachable and view.me not in reachable:
-            # The quorum must include a primary (``kernels/reference/quorum_rule.py``).
+        # The voters are the live nodes whose responses count, including fallbacks.
+        need, voters = site_quorums.read_quorum(targets, partition, quorum_sizes.r, local_quorums)
+        has_own_vote = view.me in voters and local.visible.is_whole
+        received = 1 if has_own_vote else 0
+        # The quorum must include a primary if one is up (``kernels/reference/quorum_rule.py``).
+        live_primaries = selection.live_primaries(targets, partition)
+        if live_primaries and view.me not in live_primaries:
             need = max(need, received + 1)
-            live += [] if {*reachable} & {*live} else reachable[:1]
-        if received < need:
-            timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
-            primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
-            asked = {
-                asyncio.ensure_future(
-                    self._compare(node, hashed_key, local, timeout_ms, node in primaries)
-                ): node
-                for node in (view.nodes[number] for number in live if number != view.me)
-            }
-            lacks_primary = bool(reachable) and not (received and view.me in reachable)
-            if not await self._wait_for_quorum(asked, primaries, need, received, lacks_primary):
-                return ReadOutcome.CLEARED_LATER
-        return local
+            if set(voters).isdisjoint(live_primaries):
+                voters = [*voters, live_primaries[0]]
+        if received >= need:
+            return local
+        # Each call of an exchange gets this whole timeout, so a long repair may outlast the deadline.
+        timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
+        primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
+        asked = {}
+        for node in [view.nodes[number] for number in voters if number != view.me]:
+            comparison = self._compare_with(node, hashed_key, local, timeout_ms, is_primary=node in primaries)
+            asked[asyncio.ensure_future(comparison)] = node
+        has_primary_vote = has_own_vote and view.me in live_primaries
+        lacks_primary = bool(live_primaries) and not has_primary_vote
+        if await self._wait_for_quorum(asked, primaries, need, received, lacks_primary):
+            return local
+        return ReadOutcome.CLEARED_LATER
 
     async def _wait_for_quorum(
         self,
         asked: dict[asyncio.Task[bool], NodeId],
         primaries: set[NodeId],
         need: int,
-        got: int,
+        received: int,
         lacks_primary: bool,
     ) -> bool:
         """Wait until enough replicas are compared; False if one has a later clear timestamp.
 
         A fallback counts only after all live primaries, because it has no elements from before the outage.
 
-        With ``lacks_primary``, no response counts until a primary has given one.
+        Args:
+            received: The responses that count already, which is 1 if this node's own copy does.
+            lacks_primary: No response counts until a primary has given one.
+        Raises:
+            QuorumMissed: Fewer than ``need`` responses count.
         """
         reasons: list[tuple[str, str]] = []
         try:
-            while asked and got < need:
+            while asked and received < need:
                 awaited = [task for task, node in asked.items() if node in primaries] or list(asked)
                 answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
                 for task in answered:
@@ -356,8 +374,10 @@ class CollectionReader(Feature):
                     if error is None:
                         if not task.result():
                             return False
-                        lacks_primary &= node not in primaries
-                        got += not lacks_primary
+                        if node in primaries:
+                            lacks_primary = False
+                        if not lacks_primary:
+                            received += 1
                     elif isinstance(error, SadikError):
                         reasons.append((node, str(error)))
                     else:
@@ -365,18 +385,18 @@ class CollectionReader(Feature):
         finally:
             for task in asked:
                 task.cancel()
-        if got < need:
+        if received < need:
             raise QuorumMissed(
-                f"{got} of {need} replicas answered; nothing was read",
+                f"{received} of {need} replicas answered; nothing was read",
                 required=need,
-                received=got,
+                received=received,
                 reasons=tuple(reasons),
             )
         return True
 
     # The comparison with one replica.
 
-    async def _compare(
+    async def _compare_with(
         self, node: NodeId, hashed_key: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
     ) -> bool:
         """Exchange the differing elements with a replica; False if it has a later clear timestamp."""
@@ -387,10 +407,10 @@ class CollectionReader(Feature):
         )
         if reply.cleared_at > collection.cleared_at:
             return False
-        if reply.fingerprints and not await self._exchange_parts(
-            node, hashed_key, local, reply, timeout_ms, is_primary
-        ):
-            return False
+        if reply.fingerprints:
+            is_complete = await self._exchange_parts(node, hashed_key, local, reply, timeout_ms, is_primary)
+            if not is_complete:
+                return False
         cached = self._cache.get(hashed_key.digest)
         # The next read can ask this replica for a delta. The mark comes from its first reply, so the delta
         # will include all that it has stored during the exchange.
@@ -415,22 +435,24 @@ class CollectionReader(Feature):
         own = np.frombuffer(collection.fingerprints(reply.bits), np.uint64)
         parts = np.flatnonzero(own != np.frombuffer(reply.fingerprints, np.uint64)).tolist()
         while parts:
-            fingerprints, count = b"", 0
-            while count < len(parts) and len(fingerprints) < _FINGERPRINTS_MAX * _FINGERPRINT_BYTES:
-                fingerprints += packed(collection.prints(reply.bits, parts[count]))
+            entries, count = b"", 0
+            while count < len(parts) and len(entries) < _ENTRIES_MAX * _ENTRY_BYTES:
+                entries += _entries_of(collection, reply.bits, parts[count])
                 count += 1
-            request = CollectionRequest(*target, 0, reply.bits, tuple(parts[:count]), fingerprints)
-            part = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
-            if part.cleared_at > collection.cleared_at:
+            request = CollectionRequest(
+                *target, fingerprint=0, bits=reply.bits, parts=tuple(parts[:count]), fingerprints=entries
+            )
+            differences = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
+            if differences.cleared_at > collection.cleared_at:
                 return False
-            if part.taken < 1:
+            if differences.taken < 1:
                 raise ProtocolError(f"node {node} sent an empty reply to a collection comparison")
-            stale = self._merge(node, hashed_key, local, part.items)
+            stale = self._merge(node, hashed_key, local, differences.items)
             # ``stale`` has the sets that the other node lacks. A fallback is no replica, and gets no repair.
             if stale and is_primary:
                 payload = encode_items(stale, READ_REPAIR)
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
-            parts = parts[part.taken :]
+            parts = parts[differences.taken :]
         return True
 
     def _merge(
@@ -445,22 +467,22 @@ class CollectionReader(Feature):
         known = self._sets(local, digests)
         repairs: list[Item] = []
         stale: list[Item] = []
-        for key, (_, name, remote_set) in zip(digests, items, strict=True):
-            known_name, local_set = known.get(key, (name, b""))
+        for digest, (_, name, remote_set) in zip(digests, items, strict=True):
+            known_name, local_set = known.get(digest, (name, b""))
             name = name or known_name
-            if not is_element(hashed_key.name, key, name, hashed_key.bucket.hasher):
+            if not is_element(hashed_key.name, digest, name, hashed_key.bucket.hasher):
                 raise ProtocolError(f"node {node} sent an element of another collection")
             merged = versions.merge(local_set, remote_set)
             if merged != local_set:
-                repairs.append((key, name, merged))
+                repairs.append((digest, name, merged))
             if merged != remote_set:
-                stale.append((key, name, merged))
+                stale.append((digest, name, merged))
         if local.is_replica and repairs:
             repair_local_replica(self._store, repairs)
-        for key, name, merged in repairs:
-            local.visible.put(key, name, merged)
+        for digest, name, merged in repairs:
+            local.visible.put(digest, name, merged)
             if not local.is_replica:
-                local.extra_sets[key] = (name, merged)
+                local.extra_sets[digest] = (name, merged)
         return stale
 
     # Serving other nodes' requests.
@@ -478,56 +500,58 @@ class CollectionReader(Feature):
         if not collection.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
-            return self._answer(hashed_key, local, request)
+            return self._answer_parts(hashed_key, local, request)
+        incarnation = mark = 0
         cached = self._cache.get(hashed_key.digest)
-        progress = (
-            (0, 0)
-            if cached is None or cached.collection is not collection
-            else (cached.incarnation, collection.mark())
+        if cached is not None and cached.collection is collection:
+            incarnation, mark = cached.incarnation, collection.mark()
+        bits, fingerprints = 0, b""
+        if collection.fingerprint != request.fingerprint:
+            bits = min(_BITS_MAX, (len(collection) // _PART_ELEMENTS).bit_length())
+            fingerprints = bytes(collection.fingerprints(bits))
+        return CollectionReply(
+            cleared_at=0, bits=bits, fingerprints=fingerprints, incarnation=incarnation, mark=mark
         )
-        if collection.fingerprint == request.fingerprint:
-            return CollectionReply(0, 0, b"", *progress)
-        bits = min(_BITS_MAX, (len(collection) // _PART_ELEMENTS).bit_length())
-        return CollectionReply(0, bits, bytes(collection.fingerprints(bits)), *progress)
 
-    def _answer(self, hashed_key: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
+    def _answer_parts(
+        self, hashed_key: HashedKey, local: LocalCopy, request: CollectionRequest
+    ) -> CollectionReply:
         """Reply with this node's version sets of the differing elements, for as many parts as fit."""
-        if len(request.fingerprints) % _FINGERPRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
+        if len(request.fingerprints) % _ENTRY_BYTES or not 0 <= request.bits <= _BITS_MAX:
             raise ProtocolError("the request has malformed element fingerprints")
-        remote_prints: dict[int, set[bytes]] = {part: set() for part in request.parts}
-        for at in range(0, len(request.fingerprints), _FINGERPRINT_BYTES):
-            element_print = request.fingerprints[at : at + _FINGERPRINT_BYTES]
+        remote_by_part: dict[int, set[bytes]] = {part: set() for part in request.parts}
+        for at in range(0, len(request.fingerprints), _ENTRY_BYTES):
+            entry = request.fingerprints[at : at + _ENTRY_BYTES]
             # An element's part is given by the leading bits of the second half of its digest.
-            part = int.from_bytes(element_print[:8], "big") >> (64 - request.bits)
-            if part not in remote_prints:
+            part = int.from_bytes(entry[:8], "big") >> (64 - request.bits)
+            if part not in remote_by_part:
                 raise ProtocolError(
                     "the request has fingerprints outside the requested parts of the collection"
                 )
-            remote_prints[part].add(element_print)
+            remote_by_part[part].add(entry)
         items: list[tuple[bytes, bytes, bytes]] = []
         size = taken = 0
-        for part, fingerprints in remote_prints.items():
+        for part, remote in remote_by_part.items():
             if size >= _REPLY_BYTES:
                 break
             if not 0 <= part < 1 << request.bits:
                 raise InvalidRequest(
                     f"part {part} is out of range: the collection has 2**{request.bits} parts"
                 )
-            text = packed(local.visible.prints(request.bits, part))
-            own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
+            packed = _entries_of(local.visible, request.bits, part)
+            own = {packed[at : at + _ENTRY_BYTES] for at in range(0, len(packed), _ENTRY_BYTES)}
             # The symmetric difference has the elements that one node lacks, or has in another version.
-            digests = [
-                hashed_key.digest[:8] + low
-                for low in sorted({element_print[:8] for element_print in own ^ fingerprints})
-            ]
+            digests = [hashed_key.digest[:8] + low for low in sorted({entry[:8] for entry in own ^ remote})]
             known = self._sets(local, digests)
-            found = [(key[8:], *known.get(key, (b"", b""))) for key in digests]
+            found = [(digest[8:], *known.get(digest, (b"", b""))) for digest in digests]
             size += sum(len(name) + len(version_set) for _, name, version_set in found)
             items += found
             taken += 1
-        return CollectionReply(0, taken=taken, items=tuple(items))
+        return CollectionReply(cleared_at=0, taken=taken, items=tuple(items))
 
 
-def packed(fingerprints: Sequence[tuple[bytes, int]]) -> bytes:
-    """Pack 16 bytes for each element: the second half of its digest, and its fingerprint."""
-    return b"".join([low + fingerprint.to_bytes(8, "little") for low, fingerprint in fingerprints])
+def _entries_of(collection: kernel.CollectionIndex, bits: int, part: int) -> bytes:
+    """Pack the entries of the elements in one of ``2**bits`` parts."""
+    return b"".join(
+        [low + fingerprint.to_bytes(8, "little") for low, fingerprint in collection.prints(bits, part)]
+    )

@@ -46,9 +46,12 @@ class ReplicaClocks:
             if need <= 0:
                 return
             if isinstance(outcome, bytes):
+                # A clock that is too far ahead is ignored, but its reply counts. The delete cannot be dated
+                # above such a clock anyway, so waiting for other replies would not help against it.
                 with suppress(ClockError):
                     self._hybrid.observe(int.from_bytes(outcome[:_TIMESTAMP_BYTES], "little"))
-            need, outstanding = need - isinstance(outcome, bytes), outstanding - 1
+                need -= 1
+            outstanding -= 1
             if need <= 0 or not outstanding:
                 done()
 

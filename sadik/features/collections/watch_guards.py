@@ -4,6 +4,9 @@ An EXEC that is not atomic checks its watched keys and runs its commands in sepa
 advisory lock that makes other transactions on the key fail in between. Writes without WATCH ignore it.
 
 A guard exists only in the memory of the key's coordinator. It expires, because its holder may have died.
+``local.py`` calls ``expire`` at each tick, and a guard counts until then. Guards have no holder id, so an
+EXEC that has outlasted its lease may release the next one's guard early. Isolation has then already been
+lost, as with any expired lease.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ class Guards:
     Attributes:
         length_ms: The time after which a new guard expires.
         check_new: Takes a bucket and a key, and raises ``Misrouted`` if this node must not grant a guard.
+            Whoever will call ``take`` must call it first.
     """
 
     def __init__(self, now_ns: Callable[[], int], length_ms: int) -> None:

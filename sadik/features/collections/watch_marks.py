@@ -33,7 +33,8 @@ class WatchMarks:
     def __init__(self, feed: ChangeFeed, cache: CollectionCache, run: int) -> None:
         self._feed = feed
         self._cache = cache
-        # This run counts its marks from here, and ``is_own`` accepts the next 2**40 numbers.
+        # This run counts its marks from here, and ``is_own`` accepts the next 2**40 numbers. Dividing the
+        # 64-bit ``run`` keeps all of them within the 64 bits that a message has for a mark.
         self._least = 1 + run // 4
         self._next = count(self._least).__next__
         # By the start of a key's digest: its mark, and the period in which that was issued.
@@ -47,20 +48,24 @@ class WatchMarks:
 
         Args:
             period: Identifies a period in which this node sees all changes of the key. It is the layout, or
-                the term of a strongly consistent partition. A new period gives a new mark.
+                the term of a strongly consistent partition. Another object gives a new mark, even if it is
+                equal.
         """
         token = token_of(digest)
-        known = self._marks.pop(token, None)
-        if known is None:
+        if token in self._marks:
+            mark, issued_in = self._marks.pop(token)
+            if issued_in is not period:
+                mark = self._next()
+        else:
             self._feed.listen(token, self._on_change)
-        mark = known[0] if known is not None and known[1] is period else self._next()
+            mark = self._next()
         self._marks[token] = mark, period
         if len(self._marks) > MARKS_MAX:
             self._feed.unlisten(self._marks.popitem(last=False)[0], self._on_change)
         return mark
 
     def is_own(self, text: str) -> bool:
-        """Whether a WATCH token begins with a mark from this run of the node."""
+        """Return True if the first word of a ``Replication.watch_mark`` is a mark from this run."""
         number = text.partition(" ")[0]
         # A mark has at most 20 digits.
         return number.isdecimal() and len(number) < 21 and 0 <= int(number) - self._least < 1 << 40
@@ -73,11 +78,14 @@ class WatchMarks:
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
         """Drop the mark of a key whose record or element was written, unless the write changes nothing."""
         # An empty ``stored`` means that the record was removed, which always counts as a change.
-        if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):
+        is_unchanged = stored and (
+            is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored)
+        )
+        if not is_unchanged:
             self.forget(digest)
 
     def _is_same(self, digest: bytes, name: bytes, stored: bytes) -> bool:
-        """Whether a write stores a member of a set or sorted set as it was.
+        """Return True if a write stores a member of a set or sorted set as it was.
 
         The feed reports a write before the cache applies it, so the cached collection still has the old
         member. Without a cached collection the write counts as a change.

@@ -93,7 +93,7 @@ def test_what_collection_takes_away_is_no_loss():
             assert kept is not None
             assert kept is node.collections.cache.get(digest)
             assert kept.collection.record is not None
-            assert kept.known.incarnation
+            assert kept.peers.incarnation
 
     run(scenario())
 
