@@ -121,5 +121,5 @@ def cap_examples(items: list[pytest.Function]) -> None:
 def spread_owners(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first primary owns each exact partition, as with several sites. So each node owns some."""
     monkeypatch.setattr(
-        "sadik.features.consistent.bucket.with_common_leaders", lambda rows, nodes, bucket: rows
+        "sadik.features.consistent.preferred_leaders.with_common_leaders", lambda rows, nodes, bucket: rows
     )

@@ -351,7 +351,7 @@ def _strong(node: FullNode) -> MetricTable:
             "Every live replica counts them.",
         ),
         "sadik_exact_takeovers_total": (
-            strong.counts.takeovers,
+            strong.counts.won_partitions,
             "Times that this node became the leader of a strongly consistent partition, including in a new "
             "bucket.",
         ),

@@ -135,7 +135,7 @@ class FullNode(Node):
             on_routes_changed=self.takeover.retry_held,
             entropy=self.entropy,
             timeout_ms=self._timeout_ms,
-            has_lost=storage.accept_loss,
+            has_lost_data=storage.accept_loss,
             always_syncs=not storage.exact_without_sync,
         )
         self.strong_records = records = LeaderRequests(

@@ -290,7 +290,7 @@ def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
 
     def hasty(hard_state: Any, ranges: Any, **named: Any) -> Any:
         *whole, last = differences(hard_state, ranges, **named)
-        prints = ranges[len(whole)].fingerprints
+        prints = ranges[len(whole)].hashes
         behind = [one for at in range(0, len(prints), 32) if (one := prints[at : at + 16]) > last.reached]
         return [*whole, last._replace(removed=last.removed + behind)]
 

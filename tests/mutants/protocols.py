@@ -84,7 +84,7 @@ PROTOCOLS = {
     "expiry": Protocol(
         "node/garbage_collection/*.py features/consistent/expiry.py features/collections/collector.py "
         "features/collections/hidden_elements.py features/collections/revival.py "
-        "features/collections/expiry_confirmation.py",
+        "features/collections/expiry_confirmation.py features/consistent/entries.py",
         "node/garbage_collection/test_*.py features/consistent/test_expiry*.py "
         "features/collections/test_expiry_confirmation.py features/collections/test_hidden_elements.py "
         "features/collections/test_endings.py",

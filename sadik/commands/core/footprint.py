@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.errors import LimitReached
 from sadik.features.collections.remote_copies import Unread
-from sadik.features.consistent.expiry import check_entry
+from sadik.features.consistent.entries import check_entry
 from sadik.features.transactions.transaction import Transaction
 
 

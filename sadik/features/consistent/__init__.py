@@ -1,7 +1,7 @@
 """Strongly consistent (linearizable) buckets, with one leader per partition.
 
-A majority of the partition's replicas confirms every reply. Start with ``voting.py``, which defines the terms
-and states the invariants.
+A majority of the partition's replicas confirms every reply. Start with ``voting.py``, which defines the
+vocabulary and states the invariants.
 
 voting.py             the rules of ballots, positions and majorities, as pure functions
 messages.py           the messages between replicas
@@ -12,6 +12,8 @@ election_schedule.py  when a replica holds an election
 election.py           how a replica becomes the leader
 term.py               the leader's side: it replicates its writes, and counts the acknowledgements
 progress.py           the leader's record of each follower's progress
+reconfiguration.py    when the leader changes its voters, or hands over
+entries.py            how the leader turns changed records into one replicated write
 following.py          the follower's side
 state_transfer.py     state transfer: how a replica gets the same records as another one
 cleanup.py            how a former replica removes its copy

@@ -1,9 +1,10 @@
 """Fast-path operations in strongly consistent buckets. ``core_hooks.py`` calls this module.
 
-The routing kernel forwards each operation to the leader of its partition, like any forwarded operation. The
-operations that it forwards to no other node arrive at ``StrongBatches.run``. There, the operations of each
-open term (``term.py``) run as a sub-batch, and their results are held until a majority of the term has
-confirmed them. All other operations are retried or rejected.
+``StrongBatches.route`` has the routing kernel forward each operation to the leader of its partition, like any
+forwarded operation. The operations that go to no other node arrive at ``StrongBatches.run``. There, the
+operations of each open *term*, a group of partitions that this node leads (``term.py``), are copied into a
+*sub-batch* and run. Their results are held until a majority of the term has confirmed them. All other
+operations are retried or rejected.
 
 A batch stores its operations in columns (``kernels/reference/batch.py``). An ``index`` is a packed int32
 array of operation numbers. A status up to ``columns.NOTHING`` is a result, and any higher one is an error or
@@ -16,10 +17,10 @@ from array import array
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise, repeat
-from typing import Final
+from typing import Final, NamedTuple
 
 from sadik.errors import Misrouted, SadikError, StorageError, Unavailable
-from sadik.features.consistent import expiry
+from sadik.features.consistent import entries, expiry
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.partition_routes import PartitionRoute
 from sadik.features.consistent.request_errors import LEADER_CHANGED, no_leader, with_outcome
@@ -43,32 +44,74 @@ Answer = Callable[[PendingBatch, bytes, bytes], None]
 """A callback that takes a pending batch, the indexes of some operations, and their encoded results."""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
-_TTL_COMMANDS: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
-"""The values that stand for TTL and PTTL in a batch's ``commands`` column."""
+_TTL_COMMANDS: Final = frozenset(resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
 
 
-def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
-    """Remove client commands from the fast path if only their handlers run them correctly.
+class _CachedTable(NamedTuple):
+    """A routing table, with the routes and the view from which it was built."""
 
-    A batch does not preserve the order between keys, so it must not run a pipeline that contains a write
-    (``commands/execution/ordering.py``). It would compute TTL and PTTL from the clock of the client's node
-    instead of the leader's. A put with a context needs the leader's timestamps.
+    routes: list[PartitionRoute]
+    view: View
+    table: quorum.Table
+
+
+def _command_at(batch: columns.Batch, index: int) -> tuple[int, int]:
+    """Return the number of operations of the Redis command that begins at ``index``, and the command.
+
+    The command is an index into ``resp.FAST_PATH``. The number is 0 if no Redis command begins there: for a
+    command's later operations, and for a get or put with a context.
+    """
+    return divmod(memoryview(batch.commands).cast("i")[index], 256)
+
+
+def _leave_to_handlers(batch: columns.Batch, first: int, stop: int) -> None:
+    """End some operations with the status AGAIN before they run, so that command handlers run instead."""
+    batch.routing[first:stop] = bytes((columns.END,)) * (stop - first)
+    batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
+
+
+def _divert_ordered_writes(pending: PendingBatch, span: BatchSpan) -> None:
+    """Leave a client's whole run to the handlers if it has a write that a batch would not run correctly.
+
+    - A pipeline with a write must keep its order (``commands/execution/ordering.py``), but the keys of a
+      batch go to their leaders concurrently. After ``SET a 1; SET b 1``, a reader could see only ``b``.
+    - A put with a context needs the leader's timestamps.
     """
     batch = pending.batch
-    # A command's first operation holds the command's operation count, and its row in the lowest byte.
-    commands = memoryview(batch.commands).cast("i")
-    if batch.writes and pending.options is not ANY_ORDER:
-        for first, stop in pairwise([0, *pending.stops]):
-            writes = (
-                batch.kinds[first:stop].translate(None, _READS) if span.first <= first < span.stop else b""
-            )
-            # Hand over a client's whole run if it has several commands, or a put with a context.
-            if writes and (0 < commands[first] >> 8 < stop - first or columns.CONTEXT_PUT in writes):
-                batch.routing[first:stop] = bytes((columns.END,)) * (stop - first)
-                batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
-    if columns.LOOK in batch.kinds:
-        for i in [i for i in range(span.first, span.stop) if commands[i] in _TTL_COMMANDS]:
-            refusals.leave(batch, i)
+    if not batch.writes or pending.options is ANY_ORDER:
+        return
+    for first, stop in pairwise([0, *pending.stops]):
+        # A client's run is on the one bucket that it has selected, so it lies within one span.
+        if not span.first <= first < span.stop:
+            continue
+        write_kinds = batch.kinds[first:stop].translate(None, delete=_READS)
+        if not write_kinds:
+            continue
+        first_command_operations, _ = _command_at(batch, first)
+        has_several_commands = 0 < first_command_operations < stop - first
+        if has_several_commands or columns.CONTEXT_PUT in write_kinds:
+            _leave_to_handlers(batch, first, stop)
+
+
+def _divert_ttl_reads(batch: columns.Batch, span: BatchSpan) -> None:
+    """Leave TTL and PTTL to their handlers. A batch would use this node's clock instead of the leader's."""
+    if columns.LOOK not in batch.kinds:
+        return
+    for i in range(span.first, span.stop):
+        if batch.kinds[i] == columns.LOOK:
+            operations, command = _command_at(batch, i)
+            if operations == 1 and command in _TTL_COMMANDS:
+                _leave_to_handlers(batch, i, i + 1)
+
+
+def _route_range(pending: PendingBatch, table: quorum.Table, *, first: int, stop: int, source: int) -> None:
+    """Run the routing kernel. One reply completes an operation, because the leader collects the majority."""
+    pending.tally.route(first, stop, table, r=1, w=1, pr=0, pw=0, source=source, are_updates=False)
+
+
+def _unblock_next_batch(pending: PendingBatch) -> None:
+    """Let the batcher start its next batch without waiting for this one, as for a quorum in another site."""
+    pending.is_cross_site = True
 
 
 class StrongBatches:
@@ -88,9 +131,27 @@ class StrongBatches:
         self._answer = answer
         # An APPEND with a larger result goes to its handler, which reports it to ``sadik doctor``.
         self._value_bytes_max = min(value_bytes_max, REWRITE_BYTES)
-        self._tables: dict[tuple[bytes, bool], tuple[list[PartitionRoute], View, quorum.Table]] = {}
+        # By bucket name and ``is_forwarded``.
+        self._tables: dict[tuple[bytes, bool], _CachedTable] = {}
 
-    def table(self, name: bytes, view: View, *, is_forwarded: bool) -> quorum.Table:
+    def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
+        """Assign the operations of one bucket in a batch to their leaders, or to the command handlers."""
+        # The coordinator's sub-batches retry misrouted operations, which have passed these checks already.
+        if source == quorum.CLIENT and not pending.is_sub_batch:
+            _divert_ordered_writes(pending, span)
+            _divert_ttl_reads(pending.batch, span)
+        table = self._table(span.bucket.name, view, is_forwarded=source == quorum.PEER)
+        is_first_span = span.first == 0
+        if is_first_span:
+            # The tally takes the source of the whole batch from the first call, so give it the real one.
+            _route_range(pending, table, first=0, stop=0, source=source)
+        # The kernel refuses to forward a peer's operations again, so pass them off as a client's. Their table
+        # has only the leaders that this node follows, and no guessed routes, which prevents loops.
+        _route_range(pending, table, first=span.first, stop=span.stop, source=quorum.CLIENT)
+        if len(view.site_names) > 1:
+            _unblock_next_batch(pending)
+
+    def _table(self, name: bytes, view: View, *, is_forwarded: bool) -> quorum.Table:
         """Return the routing table that maps each partition to the node number of its leader.
 
         The number after the view's last node means that ``run`` handles the operation on this node.
@@ -98,15 +159,23 @@ class StrongBatches:
         """
         routes = self._strong.buckets[name].routes(is_forwarded=is_forwarded)
         cached = self._tables.get((name, is_forwarded))
-        if cached is None or cached[0] is not routes or cached[1] is not view:
+        if cached is None or cached.routes is not routes or cached.view is not view:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
             leaders = array("H", map(numbers.get, routes, repeat(here)))
             # The table has one replica per partition. This node gets the number -1, so the kernel forwards
             # every operation, and never applies one as in an eventually consistent bucket.
-            table = quorum.Table(1, -1, here + 1, view.partition_bits, leaders, leaders, leaders)
-            cached = self._tables[name, is_forwarded] = routes, view, table
-        return cached[2]
+            table = quorum.Table(
+                n=1,
+                me=-1,
+                nodes=here + 1,
+                partition_bits=view.partition_bits,
+                primaries=leaders,
+                reachable=leaders,
+                coordinators=leaders,
+            )
+            cached = self._tables[name, is_forwarded] = _CachedTable(routes, view, table)
+        return cached.table
 
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
         """Run or reject the batch's operations listed in ``index``. Their results may come later."""
@@ -114,16 +183,19 @@ class StrongBatches:
         partitions = view.partitions_of(batch.count, batch.digests).tolist()
         shares: dict[Term, array[int]] = {}
         for span in batch.spans:
-            if (bucket := self._strong.buckets.get(span.bucket.name)) is None:
+            bucket = self._strong.buckets.get(span.bucket.name)
+            if bucket is None:
+                # An eventually consistent bucket. ``index`` has none of its operations, because only
+                # ``route`` sends any here, and it ran in this same call of the coordinator.
                 continue
             routes = bucket.routes()
             own = chosen if len(batch.spans) == 1 else [i for i in chosen if span.first <= i < span.stop]
-            terms = [routes[partitions[i]] for i in own]
+            own_routes = [routes[partitions[i]] for i in own]
             refused = array("i")
-            for term in dict.fromkeys(terms):
-                share = [i for i, route in zip(own, terms, strict=True) if route == term]
-                if isinstance(term, Term):
-                    shares.setdefault(term, array("i")).extend(share)
+            for route in dict.fromkeys(own_routes):
+                share = [i for i, own_route in zip(own, own_routes, strict=True) if own_route == route]
+                if isinstance(route, Term):
+                    shares.setdefault(route, array("i")).extend(share)
                 else:
                     refused.extend(share)
             if refused:
@@ -137,10 +209,10 @@ class StrongBatches:
         sub_batch.link()
         for i, error in enumerate(errors):
             refusals.end(sub_batch, i, error)
-            self._instruments.refused.value += not isinstance(error, Misrouted)
-        # The batcher does not wait for a batch with this flag before it starts the next. Without it, other
-        # clients would wait for the election while these operations are retried.
-        pending.is_cross_site = True
+            if not isinstance(error, Misrouted):  # A misrouted operation is retried.
+                self._instruments.refused.value += 1
+        # Other clients must not wait for the election while these operations are retried.
+        _unblock_next_batch(pending)
         pending.outstanding += 1
         self._finish(pending, index, sub_batch)
 
@@ -166,6 +238,7 @@ class StrongBatches:
         else:
             # Every operation has failed or was left to its handler, so there is no result to confirm.
             self._finish(pending, index, sub_batch)
+        # This only saves latency. Each write and each ``confirm`` has also scheduled a flush.
         term.flush()
 
     def _apply(self, term: Term, sub_batch: columns.Batch) -> None:
@@ -184,7 +257,7 @@ class StrongBatches:
         if stored.taken < sub_batch.count:
             refusals.leave_to_slow_path(sub_batch, stored.taken)
         timestamp = term.timestamp_above(0)
-        # The kernel calls this for gets with a context. ``leave_to_handlers`` has removed the puts.
+        # The kernel calls this for gets with a context. ``_divert_ordered_writes`` has removed the puts.
         gets = partial(store.run_context, None, sub_batch, now_ms)
         timestamp = replica.apply(
             sub_batch,
@@ -201,7 +274,7 @@ class StrongBatches:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:
                     store.memory.refuse_growth(sub_batch)
-                term.write(sub_batch, expiry.packet_of(sub_batch), timestamp=timestamp)
+                term.write(sub_batch, entries.packet_of(sub_batch), timestamp=timestamp)
             except StorageError as error:
                 refusals.fail_writes(sub_batch, error)
 

@@ -8,6 +8,10 @@ A *cursor* is a mutable position that the partitions of one term share (``hard_s
 The choice of leader only balances the load, and correctness does not depend on it. A leader hands a partition
 over to the preferred replica once that replica has all records.
 
+Ending a role calls back synchronously: ``Term.close`` calls ``on_closed``, and ``Following.leave`` calls
+``_on_left``. Both vacate all partitions of the role, so loops over ``roles``, ``terms`` or ``_followings``
+must read them again or iterate over a copy.
+
 An idle bucket gets no ticks and sends no messages, until a request, message, link event or view wakes it.
 """
 
@@ -20,38 +24,29 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import numpy as np
-import numpy.typing as npt
-
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
-from sadik.features.consistent.cleanup import remove_spare_copies, spare_copies
+from sadik.features.consistent.cleanup import remove_copies, unassigned_copies
 from sadik.features.consistent.election import Election, announce_no_leader
 from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Compare, Differences, Join, Message, NoLeader, Poll, PollReply
 from sadik.features.consistent.opened_partitions import OpenedPartitions
-from sadik.features.consistent.partition_routes import PartitionRoute, PartitionRoutes
-from sadik.features.consistent.preferred_leaders import with_common_leaders
+from sadik.features.consistent.partition_routes import PartitionRoute, PartitionRoutes, Role
+from sadik.features.consistent.preferred_leaders import LeaderOrder, term_group
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.state_transfer import UnreadableSource, differences
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, UNVERIFIED, Ballot, Copy, Position
 from sadik.ids import NodeId
-from sadik.members.layout import COPYING
 from sadik.members.view import View
 
 log = logging.getLogger("sadik.exact")
 
 _MAINTENANCE_NS: Final = 2_000_000_000
 """The interval of background maintenance, for as long as any is left to do."""
-_EARLY_ELECTION_NS: Final = 50_000_000
-"""An election that starts this soon after the leader has left may be retried without a back-off.
-
-Another replica may still report that leader. Only the start time counts, so the replies may take any time.
-"""
 
 
 @dataclass(slots=True)
@@ -59,11 +54,11 @@ class ElectionCounts:
     """Election counters for all strongly consistent buckets since the node started.
 
     Attributes:
-        takeovers: The partitions whose elections this node has won.
+        won_partitions: The partitions whose elections this node has won.
         salvaged: Those of them that had to continue from a copy that may lack writes (``election.py``).
     """
 
-    takeovers: int = 0
+    won_partitions: int = 0
     salvaged: int = 0
     failed_elections: int = 0
 
@@ -76,16 +71,17 @@ class StrongBucket:
         may_elect: Returns whether the node is below its limit of concurrent elections.
         on_routes_changed: Called when the route of some partition may have changed.
         on_vacancy: Called when this replica loses a leader, so that the election need not wait for a tick.
+            This and ``on_routes_changed`` run in the middle of role changes, so they must only schedule work.
 
     Attributes:
         run: A random id, new with each start of the node, which makes its ballots unique.
         assigned: By partition, the replicas in the newest layout, with the preferred leader first.
-        leader_order, order_id: ``assigned`` as the view's node numbers, and its bytes as a cache key.
         roles: By partition, this node's role.
         terms, elections: The terms that are not closed, and the elections in progress.
         degraded: The nodes that should not lead any partition, because they are slow or unhealthy.
         has_resigned: This node is shutting down, and no longer leads partitions.
-        due_ns: The bucket needs no tick before this time.
+        due_ns: The bucket needs no tick before this time. Only ``on_tick`` raises it, as far as ``NEVER_NS``.
+            Each event that may create work must reset it to 0, through ``on_change`` or ``Term.wake``.
     """
 
     def __init__(
@@ -114,24 +110,26 @@ class StrongBucket:
         self.timeout_ns = timeout_ms * 1_000_000
         self.run = random_uint64(entropy)
         self.call_soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
-        self.assigned: list[tuple[NodeId, ...]] = [()] * count
-        self.leader_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
-        self.order_id = b""
-        self.roles: list[Term | Following | Election | None] = [None] * count
+        self.leader_order = LeaderOrder(count)
+        self.assigned = self.leader_order.assigned
+        self.roles: list[Role] = [None] * count
         self.terms: list[Term] = []
         self.elections: list[Election] = []
         self.degraded: Collection[NodeId] = ()
+        self.has_resigned = False
         self.due_ns = 0
-        self._may_elect, self._on_routes_changed, self._on_vacancy = may_elect, on_routes_changed, on_vacancy
+        self._may_elect = may_elect
+        self._on_routes_changed = on_routes_changed
+        self._on_vacancy = on_vacancy
         self._counts = counts
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
         self._opened = OpenedPartitions(self)
         self._followings: list[Following] = []
-        self._is_settled = False
+        self._is_layout_settled = False
         self._routes = PartitionRoutes(self)
-        self._replicas: tuple[Sequence[NodeId], bytes, bool, list[bool]] | None = None
-        self._election_ns = self._maintenance_ns = self._early_until_ns = 0
-        self._is_queued = self.has_resigned = self._routes_were_read = False
+        self._routes_were_read = False
+        # The time of the next maintenance. It is NEVER_NS once none is left, until ``on_change`` restarts it.
+        self._maintenance_ns = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._cleanup: asyncio.Task[None] | None = None
 
@@ -151,24 +149,23 @@ class StrongBucket:
         for term in list(self.terms):
             term.retire()
 
-    def on_suspected(self, suspected: Collection[NodeId]) -> None:
-        """Stop following suspected leaders. If this node is suspected, it retires its own terms."""
-        for following in [role for role in self._followings if role.leader in suspected]:
+    def on_unresponsive(self, nodes: Collection[NodeId]) -> None:
+        """End the leadership of nodes that were just demoted as unresponsive, which may include this one."""
+        for following in [role for role in self._followings if role.leader in nodes]:
             following.leave("the leader was demoted")
-        for term in list(self.terms) if self.me in suspected else ():
-            term.retire()
+        if self.me in nodes:
+            for term in list(self.terms):
+                term.retire()
 
-    def has_leaders(self) -> bool:
-        """Whether this node follows a leader wherever the other live replicas are a majority without it."""
-        vacant = {
-            self.assigned[partition]
-            for partition, role in enumerate(self.roles)
-            if not isinstance(role, Following)
-        }
-        return not any(
-            self.me in assigned and 2 * (sum(map(self.is_up, assigned)) - 1) > len(assigned)
-            for assigned in vacant
-        )
+    def has_handed_over(self) -> bool:
+        """Return True if this replica follows another leader wherever one can be elected without it."""
+        roles = zip(self.assigned, self.roles, strict=True)
+        not_following = {replicas for replicas, role in roles if not isinstance(role, Following)}
+        for replicas in not_following:
+            live_others = [node for node in replicas if node != self.me and self.is_up(node)]
+            if self.me in replicas and 2 * len(live_others) > len(replicas):
+                return False
+        return True
 
     def is_up(self, node: NodeId) -> bool:
         return node == self.me or self.sessions.peers.is_up(node)
@@ -182,11 +179,11 @@ class StrongBucket:
         that this node follows, which prevents forwarding loops.
         """
         self._routes_were_read = True
-        return self._routes.current(is_forwarded)
+        return self._routes.current(is_forwarded=is_forwarded)
 
     def has_single_route(self) -> bool:
-        """Whether the requests of all partitions run in one term, or go to one node."""
-        self._routes.current(False)
+        """Return True if the requests of all partitions run in one term, or go to one node."""
+        self._routes.current(is_forwarded=False)
         return self._routes.is_single
 
     def route_via(self, partition: int, node: NodeId | None) -> None:
@@ -196,13 +193,13 @@ class StrongBucket:
 
     # Role transitions.
 
-    def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
-        """Handle a changed link, or changed roles. If ``may_help``, waiting requests are retried.
+    def on_change(self, partitions: Iterable[int] = (), *, retries_requests: bool = True) -> None:
+        """Handle a changed link, or changed roles. Unless told otherwise, retry the waiting requests.
 
         A request can be waiting only if it has read the routes since the last retry (``_routes_were_read``).
         """
         self._routes.on_change(partitions)
-        if may_help and self._routes_were_read:
+        if retries_requests and self._routes_were_read:
             self._routes_were_read = False
             self._on_routes_changed()
         self.due_ns = 0
@@ -214,75 +211,51 @@ class StrongBucket:
         for term in self.terms:
             term.on_cluster_change()
         self._schedule.on_cluster_change()
-        self._election_ns = 0
         self.on_change()
 
     def on_link(self, node: NodeId) -> None:
         """Handle a link that has come up or gone down."""
-        self._opened.forget(node)
+        self._opened.on_link(node)
         self.on_cluster_change()
 
     def on_view(self, view: View) -> None:
         """Compute each partition's replicas and preferred leader from a new view."""
-        targets = view.targets(self.hard_state.bucket.properties.n, self.name)
-        if view.layout.step == COPYING:
-            # During rebalancing, ``also`` has the replicas of the new layout.
-            targets = targets.also or targets
-        properties = self.hard_state.bucket.properties
-        is_away = [view.site_names[site] != properties.home for site in view.sites]
-        # With `shares_leaders`, partitions with the same replicas prefer one leader, and so share a term.
-        # With several sites and no home site, keep the layout's order instead, so that each site leads some.
-        # A bucket with `together` has nothing to share, because all its keys are in one partition.
-        shares_leaders = (len(view.site_names) == 1 or not all(is_away)) and not properties.together
-        replicas = view.nodes, targets.primaries.tobytes(), shares_leaders, is_away
-        if replicas != self._replicas:  # Most new views change only which nodes are up.
-            self._replicas = replicas
-            rows = list(map(tuple, targets.primaries.tolist()))
-            rows = with_common_leaders(rows, view.nodes, self.name) if shares_leaders else rows
-            # Replicas in the home site go first. If all nodes are away, the bucket has no home site here.
-            rows = rows if all(is_away) else [tuple(sorted(row, key=is_away.__getitem__)) for row in rows]
-            self.leader_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
-            self.order_id = self.leader_order.tobytes()
-            self._on_replicas(view.nodes, rows)
-        self._is_settled = view.layout.is_settled
-        self._routes.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        if self.leader_order.update(view, self.hard_state.bucket):
+            self.assigned = self.leader_order.assigned
+            self._on_replicas_changed()
+        self._is_layout_settled = view.layout.is_settled
+        self._routes.not_serving = {
+            node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up
+        }
         # The links to better-ranked replicas may only just have come up, so let those replicas go first.
         self._schedule.restart(self.clock.monotonic_ns())
         self.on_cluster_change()
 
-    def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
-        """Adopt the replicas of a new layout. ``rows`` holds indexes into ``nodes``."""
-        names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
-        self.assigned = list(map(names.__getitem__, rows))
+    def _on_replicas_changed(self) -> None:
         self._routes.on_layout()
-        self._schedule.vacant = {partition for partition, role in enumerate(self.roles) if role is None}
+        self._schedule.on_layout(partition for partition, role in enumerate(self.roles) if role is None)
         for term in list(self.terms):
-            current = {
-                (replicas[:1], frozenset(replicas))
-                for replicas in set(map(self.assigned.__getitem__, term.partitions))
-            }
             # A term has one set of replicas and one preferred leader. Changing either takes an election.
-            if current != {(term.assigned[:1], frozenset(term.assigned))}:
+            orders = {self.assigned[partition] for partition in term.partitions}
+            if any(term_group(replicas) != term_group(term.assigned) for replicas in orders):
                 term.retire()
 
-    def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
+    def _set_role(self, partitions: Sequence[int], role: Role) -> None:
         """Give this node a role in some partitions, and update their election timers and routes."""
         for partition in partitions:
             self.roles[partition] = role
         if role is None:
-            self._schedule.vacant.update(partitions)
-            self._schedule.free(partitions, self.clock.monotonic_ns())
-            self._election_ns = 0
+            self._schedule.on_vacant(partitions, self.clock.monotonic_ns())
+        elif isinstance(role, Election):
+            self._schedule.on_role(partitions, has_leader=False)
         else:
-            self._schedule.vacant.difference_update(partitions)
-        if isinstance(role, Term | Following):
-            self._schedule.leaderless.difference_update(partitions)
+            self._schedule.on_role(partitions, has_leader=True)
             self._routes.route_via(partitions, None)
         # Only following gives a new route at once. A term reports its own when it opens.
-        self.on_change(partitions, may_help=isinstance(role, Following))
+        self.on_change(partitions, retries_requests=isinstance(role, Following))
 
     def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
-        """End this node's roles in some partitions. A term ends in all of its partitions."""
+        """End this node's roles in some partitions. A term or a following ends in all of its partitions."""
         for partition in partitions:
             role = self.roles[partition]
             if isinstance(role, Term):
@@ -294,8 +267,9 @@ class StrongBucket:
 
     def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
         """Become the leader after an election. ``bases`` has the position that each partition starts from."""
-        self._counts.takeovers += len(bases)
-        self._counts.salvaged += len(bases) * is_salvaged
+        self._counts.won_partitions += len(bases)
+        if is_salvaged:
+            self._counts.salvaged += len(bases)
         assigned = self.assigned[min(bases)]
         self.add_term(Term(self, bases, position, assigned, is_salvaged=is_salvaged))
 
@@ -309,7 +283,7 @@ class StrongBucket:
             term.close(str(error))
             raise
 
-    def on_confirmed(self, term: Term) -> None:
+    def on_first_majority(self, term: Term) -> None:
         """Record that a term's partitions have opened: a majority has stored its first position."""
         if self.hard_state.note_opened(self.hard_state.bits_of(term.partitions)):
             self.save()
@@ -330,7 +304,7 @@ class StrongBucket:
                 # The local disk or memory is the cause, so the leader is still available.
                 self._routes.route_via(following.partitions, following.leader)
             else:
-                self._early_until_ns = self.clock.monotonic_ns() + _EARLY_ELECTION_NS
+                self._schedule.on_leader_left(self.clock.monotonic_ns())
                 self._on_vacancy()
 
     def report_memory(self) -> None:
@@ -348,9 +322,8 @@ class StrongBucket:
         A salvaged term continues, because its copy is already the best one that is left.
         """
         role = self.roles[partition]
-        if self.hard_state.conditions[partition] > UNVERIFIED and not (
-            isinstance(role, Term) and role.is_salvaged
-        ):
+        leads_salvaged_term = isinstance(role, Term) and role.is_salvaged
+        if self.hard_state.conditions[partition] > UNVERIFIED and not leads_salvaged_term:
             self.hard_state.downgrade([partition], UNVERIFIED)
             if isinstance(role, Term):
                 role.retire()
@@ -391,17 +364,19 @@ class StrongBucket:
             for partition, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
         ]
 
-    def leader_in_role(self, role: Term | Following | Election | None) -> NodeId:
+    def leader_in_role(self, role: Role) -> NodeId:
         """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
             return role.leader
         # A copying candidate reports itself, so that the pre-votes of others do not interrupt its transfer.
-        return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
+        if isinstance(role, Term) or (isinstance(role, Election) and role.is_copying):
+            return self.me
+        return NodeId("")
 
-    def on_new(self, session: ReplicaSession, message: Message) -> None:
+    def on_new_session(self, session: ReplicaSession, message: Message) -> None:
         """Handle the first message of a session. Raises a ``SadikError`` to reject it."""
         if isinstance(message, Poll):
-            self._answer(session, message)
+            self._answer_poll(session, message)
         elif isinstance(message, Join):
             self._follow(session, message)
         elif isinstance(message, Compare):
@@ -422,10 +397,10 @@ class StrongBucket:
         outbid = [partition for partition in partitions if self.hard_state.promised[partition] < ballot]
         self.hard_state.promise(outbid, ballot)
         self._release(outbid, "another replica has a higher ballot", is_outbid=True)
-        self.on_change(may_help=False)
+        self.on_change(retries_requests=False)
         self._schedule.yield_to_candidate(outbid, self.clock.monotonic_ns())
 
-    def _answer(self, session: ReplicaSession, message: Poll) -> None:
+    def _answer_poll(self, session: ReplicaSession, message: Poll) -> None:
         """Reply to a ``Poll`` with this replica's state, once any promise that it asks for is durable."""
         self._check_partitions(message.partitions)
         if message.ballot is not None:
@@ -433,7 +408,7 @@ class StrongBucket:
         if self.hard_state.note_opened(message.opened):
             self.on_change()
         self.hard_state.save()
-        answer = PollReply(self.copies_of(message.partitions), self.hard_state.opened)
+        answer = PollReply(self.copies_of(message.partitions), self.hard_state.opened_bitmap)
         self.hard_state.when_durable(partial(_send, session, answer))
 
     def _follow(self, session: ReplicaSession, join: Join) -> None:
@@ -449,19 +424,19 @@ class StrongBucket:
         self._followings.append(following)
         self._set_role(partitions, following)
         try:
-            following.begin()
+            following.confirm_and_copy()
         except StorageError as error:
             following.leave(str(error))
 
     def _send_differences(self, session: ReplicaSession, message: Compare) -> None:
         """Send differing records to a candidate, unless this replica's copy has changed since its vote."""
-        hard_state, partitions = self.hard_state, [digests.partition for digests in message.ranges]
+        hard_state, partitions = self.hard_state, [asked.partition for asked in message.ranges]
         self._check_partitions(partitions)
         # The candidate will store the pages as the position that this replica reported. After a promise to
         # another node, that node's writes may change the records between two pages.
-        if [hard_state.cursors[partition].position for partition in partitions] != message.positions or any(
-            hard_state.promised[partition].node != session.node for partition in partitions
-        ):
+        positions = [hard_state.cursors[partition].position for partition in partitions]
+        promised_to = {hard_state.promised[partition].node for partition in partitions}
+        if positions != message.positions or promised_to != {session.node}:
             raise Unavailable("the replica's copy of the partition has changed since its vote")
         # The candidate is making progress, so hold no election in any partition of its ballot.
         ballot = hard_state.promised[partitions[0]]
@@ -469,9 +444,8 @@ class StrongBucket:
             [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
             self.clock.monotonic_ns(),
         )
-        if not message.is_salvaged and any(
-            hard_state.conditions[partition] != INTACT for partition in partitions
-        ):
+        is_intact = all(hard_state.conditions[partition] == INTACT for partition in partitions)
+        if not is_intact and not message.is_salvaged:
             raise Unavailable("the replica's copy of the partition may be missing records")
         try:
             session.send(
@@ -491,14 +465,14 @@ class StrongBucket:
             if not (has_invited and term.is_open):
                 has_invited |= term.invite(now_ns)
             term.on_tick(now_ns, self.degraded)
-        if now_ns >= self._election_ns:
+        if now_ns >= self._schedule.check_ns:
             self._elect(now_ns)
         if now_ns >= self._maintenance_ns:
             self._maintenance_ns = NEVER_NS
             if self._run_maintenance(now_ns):
                 self._maintenance_ns = now_ns + _MAINTENANCE_NS
         is_idle = all(term.is_idle for term in self.terms)
-        self.due_ns = min(self._election_ns, self._maintenance_ns) if is_idle else 0
+        self.due_ns = min(self._schedule.check_ns, self._maintenance_ns) if is_idle else 0
 
     def _run_maintenance(self, now_ns: int) -> bool:
         """Run the periodic work that no request waits for. Returns whether any is left."""
@@ -521,9 +495,7 @@ class StrongBucket:
         """
         groups: dict[object, list[Term]] = {}
         for term in self.terms:
-            groups.setdefault((term.assigned[0], frozenset(term.assigned), term.cursor.voters), []).append(
-                term
-            )
+            groups.setdefault((term_group(term.assigned), term.cursor.voters), []).append(term)
         parts = [term for terms in groups.values() if len(terms) > 1 for term in terms]
         # A term is complete once each connected replica has all its records. Merging earlier could make the
         # finished partitions wait for a transfer again. A running election may still add another such term.
@@ -540,59 +512,48 @@ class StrongBucket:
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
         conversion = self.hard_state.bucket.conversion
-        # Other replicas may not know yet that the bucket was converted, and would fail the election.
-        if self.has_resigned or (conversion is not None and conversion.is_ahead_at(self.me)):
-            self._election_ns = NEVER_NS
+        # While only this node may know that the bucket has become strongly consistent, the other replicas
+        # would reject its polls. The conversion's next phase calls ``on_view``, which ends the suspension.
+        may_know_first = conversion is not None and conversion.is_ahead_at(self.me)
+        if self.has_resigned or may_know_first:
+            self._schedule.suspend()
             return
-        if self._is_queued:
-            if not self._may_elect():
-                return
-            # Better-ranked replicas have been waiting in their own queues, so restart the delays.
-            self._is_queued = False
-            self._schedule.restart(now_ns)
-        due, cut_off, next_ns = self._schedule.due(now_ns)
-        if not self._schedule.leaderless.issuperset(cut_off):
-            self._schedule.leaderless.update(cut_off)
-            announce_no_leader(self, cut_off)
-        if due and not self._may_elect():
-            self._is_queued = True
-            return
+        due = self._schedule.take_due(now_ns, self._may_elect, partial(announce_no_leader, self))
         if due:
             election = Election(self, due)
             self.elections.append(election)
             self._set_role(due, election)
-            self._spawn(asyncio.get_running_loop().create_task(self._run(election)))
-        self._election_ns = next_ns
+            self._spawn(asyncio.get_running_loop().create_task(self._run_election(election)))
 
-    async def _run(self, election: Election) -> None:
+    async def _run_election(self, election: Election) -> None:
         """Run an election, and back off in the partitions that it has not won."""
-        is_early = self.clock.monotonic_ns() < self._early_until_ns
+        is_early = self._schedule.is_early(self.clock.monotonic_ns())
         try:
             await election.run()
         except SadikError as error:
             log.info("leader election failed in strongly consistent bucket %r: %s", self.name, error)
         finally:
             self.elections.remove(election)
-            if not_won := [
-                partition for partition in election.partitions if self.roles[partition] is election
-            ]:
+            not_won = [partition for partition in election.partitions if self.roles[partition] is election]
+            if not_won:
                 self._set_role(not_won, None)
-            if is_early and election.has_met_leader:
+            if is_early and election.saw_leader:
                 # That leader will probably be gone by the next tick, so do not count this as a failure.
                 not_won = []
             if not_won:
                 self._schedule.on_failed(not_won, self.clock.monotonic_ns())
-                self._counts.failed_elections += election.ballot is not None
+                if election.ballot is not None:  # A failed pre-vote is not counted.
+                    self._counts.failed_elections += 1
         announce_no_leader(self, not_won)
 
     def _start_cleanup(self) -> bool:
         """Start removing copies that this node no longer needs. Returns False if none is removable now."""
-        # During rebalancing (not `_is_settled`), a node outside `assigned` may still be needed as a replica.
-        spare = spare_copies(self) if self._is_settled else []
-        if spare and (self._cleanup is None or self._cleanup.done()):
-            self._cleanup = asyncio.get_running_loop().create_task(remove_spare_copies(self, spare))
+        # During rebalancing, a node outside ``assigned`` may still be needed as a replica.
+        partitions = unassigned_copies(self) if self._is_layout_settled else []
+        if partitions and (self._cleanup is None or self._cleanup.done()):
+            self._cleanup = asyncio.get_running_loop().create_task(remove_copies(self, partitions))
             self._spawn(self._cleanup)
-        return bool(spare)
+        return bool(partitions)
 
 
 def _send(session: ReplicaSession, message: Message) -> None:

@@ -1,6 +1,7 @@
 """Leader election for a set of partitions. ``bucket.py`` starts it when this replica's turn comes.
 
-``voting.py`` describes the protocol and defines its terms.
+``voting.py`` describes the protocol, and defines ballots, positions and copies. ``Voters`` is one set of
+voters, or the old and the new set during a membership change (Raft's joint consensus).
 
 1. Pre-vote. The candidate sends ``Poll`` without a ballot, and the other replicas reply with their states
    (``PollReply``). It stops if one of them has a leader, or if too few reply. An isolated node therefore does
@@ -32,8 +33,9 @@ from sadik.errors import Unavailable
 from sadik.features.consistent import voting
 from sadik.features.consistent.hard_state import HardState, TermCursor
 from sadik.features.consistent.messages import Compare, Differences, End, Message, NoLeader, Poll, PollReply
+from sadik.features.consistent.preferred_leaders import term_group
 from sadik.features.consistent.sessions import ReplicaSessions
-from sadik.features.consistent.state_transfer import WAIT_PAGES, CopyReceiver
+from sadik.features.consistent.state_transfer import PAGES_BEFORE_SPLIT, CopyReceiver
 from sadik.features.consistent.voting import INTACT, NO_POSITION, Ballot, Copy, Position, Voter, Voters
 from sadik.ids import NodeId
 
@@ -46,8 +48,8 @@ Answers = dict[int, dict[NodeId, Copy]]
 """By partition, the state of each replica that has answered."""
 
 
-class Candidate(Protocol):
-    """The part of ``StrongBucket`` that an election uses."""
+class BucketHost(Protocol):
+    """The part of ``StrongBucket`` that elections and other polls use."""
 
     me: NodeId
     name: bytes
@@ -92,21 +94,20 @@ class _Transfer(NamedTuple):
 
 
 async def poll_replicas(
-    bucket: Candidate,
+    bucket: BucketHost,
     answers: Answers,
     partitions_by_node: Mapping[NodeId, list[int]],
-    ballot: Ballot | None,
-    is_enough: Callable[[], bool],
+    *,
+    ballot: Ballot | None = None,
+    is_enough: Callable[[], bool] = lambda: False,
 ) -> None:
     """Send ``Poll`` to each node, and collect the replicas' states in ``answers``.
 
     Returns once all nodes have replied, ``is_enough`` returns True, or the timeout has passed. With a ballot,
     a state is recorded only if the replica has promised that ballot.
     """
-    waiting, is_over = (
-        {node for node, partitions in partitions_by_node.items() if partitions},
-        asyncio.Event(),
-    )
+    waiting = {node for node, partitions in partitions_by_node.items() if partitions}
+    is_over = asyncio.Event()
 
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
@@ -128,7 +129,7 @@ async def poll_replicas(
             await woken(is_over, REPLY_TIMEOUT_S + bucket.limits.extra_ms() / 1000)
     finally:
         for session in sessions:
-            session.forget()
+            session.stop_listening()
 
 
 class Election:
@@ -137,13 +138,13 @@ class Election:
     Attributes:
         ballot: None until step 2.
         is_copying: Step 3 is in progress, and other replicas should not start an election.
-        has_met_leader: Some replica reported a leader during the pre-vote.
+        saw_leader: Some replica reported a leader during the pre-vote.
     """
 
-    def __init__(self, bucket: Candidate, partitions: Sequence[int]) -> None:
+    def __init__(self, bucket: BucketHost, partitions: Sequence[int]) -> None:
         self.partitions = partitions
         self.ballot: Ballot | None = None
-        self.is_copying = self.has_met_leader = False
+        self.is_copying = self.saw_leader = False
         self._bucket = bucket
         self._hard_state = bucket.hard_state
         self._me = bucket.me
@@ -172,9 +173,8 @@ class Election:
         # Collect the states afresh. Until a replica has promised, an old leader can still add writes to it.
         promised = self._own_copies(self._still_contested(electable))
         requests = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
-        await poll_replicas(
-            self._bucket, promised, requests, ballot, partial(self._has_enough_replies, promised)
-        )
+        is_enough = partial(self._has_enough_replies, promised)
+        await poll_replicas(self._bucket, promised, requests, ballot=ballot, is_enough=is_enough)
         choices = {
             partition: choice
             for partition in self._still_contested(promised)
@@ -210,7 +210,9 @@ class Election:
                 requests = self._new_requests(dict.fromkeys(nodes, self.partitions))
             if not requests:
                 break
-            await poll_replicas(bucket, answers, requests, None, partial(self._has_enough_replies, answers))
+            await poll_replicas(
+                bucket, answers, requests, is_enough=partial(self._has_enough_replies, answers)
+            )
         return answers
 
     def _partitions_by_node(self, answers: Answers) -> dict[NodeId, list[int]]:
@@ -236,50 +238,84 @@ class Election:
         return requests
 
     def _has_enough_replies(self, answers: Answers) -> bool:
-        """Whether the replies show, for each partition, either a copy to start from or a leader."""
+        """Return True if the replies show, for each partition, either a copy to start from or a leader."""
         return all(
             voting.source_of(copies, self._me) or any(copy.leader for copy in copies.values())
             for copies in answers.values()
         )
 
     def _may_lead(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
-        """Whether to start a ballot. If another replica has a leader, requests are routed via it instead."""
-        via = next(iter([node for node, copy in copies.items() if copy.leader]), None)
+        """Decide whether to start a ballot. If another replica has a leader, route requests via it."""
+        via = next((node for node, copy in copies.items() if copy.leader), None)
         self._bucket.route_via(partition, via)
-        self.has_met_leader |= via is not None
-        choice = None if via else self._choose(partition, copies)
+        if via is not None:
+            self.saw_leader = True
+            return False
+        choice = self._choose(partition, copies)
         if choice is None:
             return False
         # A voter already has the records. A new replica would have to copy them all while requests wait.
-        me = self._me, self._hard_state.incarnation
-        # During a membership change either set will do. A salvage chooses new voters, this node among them.
-        return me in choice.voters[0] or me in choice.voters[-1] or choice.is_salvaged
+        # A salvage chooses new voters, this node among them.
+        return (
+            voting.is_voter(Voter(self._me, self._hard_state.incarnation), choice.voters)
+            or choice.is_salvaged
+        )
 
     def _choose(self, partition: int, copies: dict[NodeId, Copy]) -> _ChosenCopy | None:
         """Choose the copy to continue from, salvaging one if necessary. None if too few have replied."""
         if source := voting.source_of(copies, self._me):
-            return _ChosenCopy(source, copies[source], copies[source].position.voters, False)
-        # The partition is new, or a majority has lost data. Any member might still have a copy, so all must
-        # reply. A new partition need not wait for those that were absent when its bucket was created.
+            return _ChosenCopy(source, copies[source], copies[source].position.voters, is_salvaged=False)
+        return self._choose_last_resort(partition, copies)
+
+    def _choose_last_resort(self, partition: int, copies: dict[NodeId, Copy]) -> _ChosenCopy | None:
+        """Choose a copy and new voters for a partition that is new, or whose majority has lost data."""
         assigned = self._bucket.assigned[partition]
-        silent = {*assigned, *self._bucket.members()} - copies.keys()
-        if self._me not in assigned or not silent <= self._hard_state.absent_since_creation:
+        if self._me not in assigned:
             return None
         source = voting.last_resort(copies, self._me)
         voters = tuple(sorted(Voter(node, copies[node].incarnation) for node in assigned if node in copies))
-        # Without any copy, only ``opened`` tells a new partition from one whose replicas were all wiped.
+        unanswered = {*assigned, *self._bucket.members()} - copies.keys()
+        # Without any copy, only the record of opened partitions tells a new partition from one whose replicas
+        # were all wiped.
         is_new = copies[source].position == NO_POSITION and not self._hard_state.has_opened(partition)
-        # A partition that has had data waits even for those members. A new one needs a majority of its
-        # replicas, because the voters are only those that have replied.
-        if silent and not (is_new and 2 * len(voters) > len(assigned)):
-            return None
-        return _ChosenCopy(source, copies[source], (voters,), not is_new)
+        if is_new:
+            # A member that has been absent since the bucket's creation has no copy, so it need not reply. The
+            # voters are only the replicas that have replied, so they must be a majority of all replicas.
+            has_majority = 2 * len(voters) > len(assigned)
+            may_begin = has_majority and unanswered <= self._hard_state.absent_since_creation
+        else:
+            # A salvage gives up all writes that the chosen copy lacks, and any member might still have them.
+            may_begin = not unanswered
+        return _ChosenCopy(source, copies[source], (voters,), is_salvaged=not is_new) if may_begin else None
 
     async def _copy_and_begin(self, choices: dict[int, _ChosenCopy]) -> None:
-        """Copy pages from all sources round-robin, and begin terms for finished partitions.
+        """Copy pages from all sources round-robin, and begin terms for the finished partitions.
 
-        The intervals at which terms begin double, so that a long transfer creates few terms.
+        A short transfer ends with one set of terms. After ``PAGES_BEFORE_SPLIT`` pages, the finished
+        partitions no longer wait for the others. They get their terms whenever a transfer ends, and also
+        after page 8, 16, 32 and so on. These intervals double, so that a long transfer creates few terms.
         """
+        transfers = self._transfers_for(choices)
+        pages = 0
+        next_split_at = PAGES_BEFORE_SPLIT
+        while transfers:
+            transfer = transfers.pop(0)
+            transfers.append(transfer)
+            await self._copy_page(transfer, choices)
+            pages += 1
+            if pages == next_split_at:
+                next_split_at *= 2
+                # Give each partition that is being copied a transfer of its own, so that a large one does not
+                # hold up those behind it.
+                transfers += [other._replace(receiver=other.receiver.split()) for other in transfers]
+                self._begin_terms(choices, transfers)
+            elif pages > PAGES_BEFORE_SPLIT and not transfer.receiver.uncopied:
+                self._begin_terms(choices, transfers)
+            transfers = [other for other in transfers if other.receiver.uncopied]
+        self._begin_terms(choices, transfers)
+
+    def _transfers_for(self, choices: dict[int, _ChosenCopy]) -> list[_Transfer]:
+        """Return a transfer for each other replica from which this one must copy some partitions."""
         sources: dict[tuple[NodeId, bool], dict[int, Copy]] = {}
         for partition, choice in choices.items():
             if choice.source != self._me:
@@ -288,28 +324,13 @@ class Election:
             _Transfer(source, is_salvaged, self._receiver_for(copies, is_salvaged=is_salvaged))
             for (source, is_salvaged), copies in sources.items()
         ]
-        pages, wait_pages = 0, WAIT_PAGES
-        while transfers := [other for other in transfers if other.receiver.uncopied]:
-            transfers.append(transfer := transfers.pop(0))
-            await self._copy_page(transfer, choices)
-            pages += 1
-            if is_late := pages == wait_pages:
-                wait_pages *= 2
-                # Give each partition that is being copied a transfer of its own, so that a large one does not
-                # hold up those behind it.
-                transfers += [other._replace(receiver=other.receiver.split()) for other in transfers]
-            if is_late or (pages > WAIT_PAGES and not transfer.receiver.uncopied):
-                uncopied = {partition for other in transfers for partition in other.receiver.uncopied}
-                self._begin({partition: choices[partition] for partition in choices.keys() - uncopied})
-        self._begin(choices)
+        return [transfer for transfer in transfers if transfer.receiver.uncopied]
 
     def _receiver_for(self, copies: dict[int, Copy], *, is_salvaged: bool) -> CopyReceiver:
         """Prepare to copy from one source the partitions that differ, and to adopt its positions."""
         hard_state = self._hard_state
-        cursors = {
-            position: hard_state.new_cursor(position)
-            for position in {copy.position: 0 for copy in copies.values()}
-        }
+        distinct_positions = dict.fromkeys(copy.position for copy in copies.values())
+        cursors = {position: hard_state.new_cursor(position) for position in distinct_positions}
 
         def cursor_of(partition: int) -> TermCursor:
             return cursors[copies[partition].position]
@@ -328,7 +349,7 @@ class Election:
         """Fetch and store one page. Raises ``Unavailable`` if another candidate has taken over meanwhile."""
         source, is_salvaged, receiver = transfer
         ranges = receiver.next_request()
-        positions = [choices[digests.partition].copy.position for digests in ranges]
+        positions = [choices[asked.partition].copy.position for asked in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
         # If this replica has followed another leader meanwhile, the page would overwrite that leader's
         # writes.
@@ -353,20 +374,24 @@ class Election:
         except TimeoutError:
             answer = End("it does not answer")
         finally:
-            session.forget()
+            session.stop_listening()
         if not isinstance(answer, Differences):
             raise Unavailable(
                 f"cannot fetch records from node {source}: {getattr(answer, 'reason', 'unexpected reply')}"
             )
         return answer
 
-    def _begin(self, choices: dict[int, _ChosenCopy]) -> None:
-        """Begin one term for each group of partitions with the same voters and the same replicas."""
+    def _begin_terms(self, choices: dict[int, _ChosenCopy], transfers: Sequence[_Transfer]) -> None:
+        """Begin one term for each group of fully copied partitions with the same voters and replicas.
+
+        Partitions that got a term in an earlier call are skipped, because they are no longer contested.
+        """
         assert self.ballot is not None
+        uncopied = {partition for transfer in transfers for partition in transfer.receiver.uncopied}
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
-        for partition in self._still_contested(sorted(choices)):
-            choice, assigned = choices[partition], self._bucket.assigned[partition]
-            group = choice.voters, choice.is_salvaged, assigned[0], frozenset(assigned)
+        for partition in self._still_contested(sorted(choices.keys() - uncopied)):
+            choice = choices[partition]
+            group = choice.voters, choice.is_salvaged, term_group(self._bucket.assigned[partition])
             groups.setdefault(group, {})[partition] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
@@ -388,26 +413,29 @@ class Election:
             log.warning(
                 "%d partitions of strongly consistent bucket %r have lost all of their copies and will "
                 "start empty",
-                *(len(empty), name),
+                len(empty),
+                name,
             )
         if others := bases.keys() - empty:
             self._hard_state.note_loss(others, is_total=False)
             log.warning(
                 "%d partitions of strongly consistent bucket %r have lost data on a majority of replicas. "
                 "They continue from the best remaining copy, which may lack acknowledged writes",
-                *(len(others), name),
+                len(others),
+                name,
             )
 
 
-def announce_no_leader(bucket: Candidate, partitions: Collection[int]) -> bool:
+def announce_no_leader(bucket: BucketHost, partitions: Collection[int]) -> bool:
     """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none."""
+    if not partitions:
+        return False
     has_sent = False
-    for node in filter(bucket.is_up, sorted(bucket.members() - {bucket.me}) if partitions else ()):
-        if foreign := sorted(
-            [partition for partition in partitions if node not in bucket.assigned[partition]]
-        ):
+    for node in filter(bucket.is_up, sorted(bucket.members() - {bucket.me})):
+        unassigned = sorted(partition for partition in partitions if node not in bucket.assigned[partition])
+        if unassigned:
             session = bucket.sessions.begin(node, lambda message: None)
-            session.send(NoLeader(bucket.name, foreign))
-            session.forget()
+            session.send(NoLeader(bucket.name, unassigned))
+            session.stop_listening()
             has_sent = True
     return has_sent

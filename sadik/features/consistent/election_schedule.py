@@ -7,7 +7,7 @@ election with exponential back-off.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple, Protocol
 
 from sadik.comms.time_limits import TimeLimits
@@ -25,6 +25,11 @@ _BACKOFF_MAX_NS: Final = 4_000_000_000
 """The longest back-off after consecutive failed elections."""
 _YIELD_NS: Final = 1_000_000_000
 """A replica holds no election for this long after it has answered another candidate."""
+_EARLY_NS: Final = 50_000_000
+"""An election that starts this soon after the leader has left may be retried without a back-off.
+
+Another replica may still report that leader. Only the start time counts, so the replies may take any time.
+"""
 _CUT_OFF: Final = -1
 """The rank of a replica that has no links to a majority."""
 
@@ -41,16 +46,16 @@ class ElectionHost(Protocol):
     def is_up(self, node: NodeId) -> bool: ...
 
 
-class DueElections(NamedTuple):
+class _Classified(NamedTuple):
     """The partitions in which this node has no role, classified by whether an election is due.
 
     Attributes:
-        now: The partitions for which this node should hold an election now.
+        due: The partitions for which this node should hold an election now.
         cut_off: The partitions of which this node is a replica, but reaches no majority.
         next_ns: The earliest time at which an election is due in any other partition.
     """
 
-    now: list[int]
+    due: list[int]
     cut_off: list[int]
     next_ns: int
 
@@ -59,19 +64,27 @@ class ElectionSchedule:
     """Decides when this node holds an election in each partition of one bucket.
 
     Attributes:
-        vacant: The partitions in which this node has no role, and may be a replica.
-        leaderless: The partitions in which this replica has failed to find a leader, or reaches no majority.
+        leaderless: The vacant or contested partitions in which this replica has failed to find a leader, or
+            reaches no majority. The back-off applies to them, and non-replicas are told to avoid this node.
+        check_ns: ``take_due`` need not be called before this time, which may be ``NEVER_NS``. Each event that
+            can make an election due earlier must reset it to 0, or an idle bucket would stay without a
+            leader. These are ``on_vacant`` and ``on_cluster_change``.
     """
 
     def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
-        self.vacant: set[int] = set()
         self.leaderless: set[int] = set()
+        self.check_ns = 0
         self._bucket = bucket
         self._entropy = entropy
-        # A rank's delay starts at ``_since_ns`` or at the partition's ``_free_ns``, whichever is later.
+        # The partitions in which this node has no role, and may be a replica.
+        self._vacant: set[int] = set()
+        # A rank's delay starts at ``_since_ns`` or at the partition's own time, whichever is later.
         self._since_ns = now_ns
-        self._free_ns = [0] * len(bucket.hard_state.cursors)
-        self._failures = self._backoff_ns = 0
+        self._delay_start_ns = [0] * len(bucket.hard_state.cursors)
+        self._failures = self._backoff_until_ns = self._early_until_ns = 0
+        # An election is due, but the node is at its limit of concurrent elections. ``check_ns`` stays in the
+        # past meanwhile, so each tick tries again.
+        self._is_queued = False
 
     def restart(self, now_ns: int) -> None:
         """Restart the delays, so that replicas of a better rank can hold their elections first."""
@@ -79,33 +92,85 @@ class ElectionSchedule:
 
     def on_cluster_change(self) -> None:
         """Reset the back-off, because a changed link or layout may let a failed election succeed."""
-        self._failures = self._backoff_ns = 0
+        self._failures = self._backoff_until_ns = self.check_ns = 0
 
-    def free(self, partitions: Iterable[int], now_ns: int) -> None:
-        """Start the rank delay of some partitions at the given time."""
+    def suspend(self) -> None:
+        """Ask for no further checks until the next vacancy or change of the cluster."""
+        self.check_ns = NEVER_NS
+
+    def on_layout(self, vacant: Iterable[int]) -> None:
+        """Track all partitions without a role again, because this node may have become their replica."""
+        self._vacant = set(vacant)
+
+    def on_vacant(self, partitions: Collection[int], now_ns: int) -> None:
+        """Start the rank delay of partitions in which this node has given up its role."""
+        self._vacant.update(partitions)
+        self._start_delay(partitions, now_ns)
+        self.check_ns = 0
+
+    def on_role(self, partitions: Collection[int], *, has_leader: bool) -> None:
+        """Stop the timers of partitions in which this node has become candidate, leader or follower."""
+        self._vacant.difference_update(partitions)
+        if has_leader:
+            self.leaderless.difference_update(partitions)
+
+    def on_leader_left(self, now_ns: int) -> None:
+        self._early_until_ns = now_ns + _EARLY_NS
+
+    def is_early(self, now_ns: int) -> bool:
+        """Return True if a leader has only just left, so that other replicas may still report it."""
+        return now_ns < self._early_until_ns
+
+    def _start_delay(self, partitions: Iterable[int], at_ns: int) -> None:
         for partition in partitions:
-            self._free_ns[partition] = now_ns
+            self._delay_start_ns[partition] = at_ns
 
     def yield_to_candidate(self, partitions: Iterable[int], now_ns: int) -> None:
         """Leave some partitions to another candidate for a while."""
-        self.free(partitions, now_ns + _YIELD_NS + self._bucket.limits.extra_ns(2))
+        self._start_delay(partitions, now_ns + _YIELD_NS + self._bucket.limits.extra_ns(round_trips=2))
 
     def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
         """Back off after an election has failed to win some partitions."""
         # The back-off grows only if all these partitions were leaderless before. A first failure resets it.
         self._failures = self._failures + 1 if self.leaderless.issuperset(partitions) else 0
         self.leaderless.update(partitions)
-        self.free(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
-        self._backoff_ns = now_ns + min(_RETRY_NS << min(self._failures, 8), _BACKOFF_MAX_NS)
+        self._start_delay(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
+        self._backoff_until_ns = now_ns + min(_RETRY_NS << min(self._failures, 8), _BACKOFF_MAX_NS)
 
-    def due(self, now_ns: int) -> DueElections:
+    def take_due(
+        self, now_ns: int, may_elect: Callable[[], bool], on_cut_off: Callable[[list[int]], object]
+    ) -> list[int]:
+        """Return the partitions for which the caller must start an election now, and advance ``check_ns``.
+
+        Args:
+            may_elect: Returns whether the node is below its limit of concurrent elections.
+            on_cut_off: Gets the partitions in which this replica reaches no majority, if any of them is new.
+        """
+        if self._is_queued:
+            if not may_elect():
+                return []
+            # Better-ranked replicas have been waiting in their own queues, so restart the delays.
+            self._is_queued = False
+            self.restart(now_ns)
+        due, cut_off, next_ns = self._classify(now_ns)
+        if not self.leaderless.issuperset(cut_off):
+            self.leaderless.update(cut_off)
+            on_cut_off(cut_off)
+        if due and not may_elect():
+            self._is_queued = True
+            return []
+        self.check_ns = next_ns
+        return due
+
+    def _classify(self, now_ns: int) -> _Classified:
         """Classify the vacant partitions, and stop tracking those of which this node is no replica."""
         bucket, hard_state = self._bucket, self._bucket.hard_state
         due_now: list[int] = []
         cut_off: list[int] = []
-        next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
+        next_ns = NEVER_NS
+        rank_ns = RANK_NS + bucket.limits.extra_ns()
         ranks: dict[object, int | None] = {}
-        for partition in sorted(self.vacant):
+        for partition in sorted(self._vacant):
             state = (
                 bucket.assigned[partition],
                 hard_state.cursors[partition],
@@ -114,25 +179,26 @@ class ElectionSchedule:
             if state not in ranks:
                 ranks[state] = self._rank(partition)
             if (rank := ranks[state]) is None:
-                self.vacant.discard(partition)
+                self._vacant.discard(partition)
                 self.leaderless.discard(partition)
             elif rank == _CUT_OFF:
                 cut_off.append(partition)
             else:
-                at_ns = max(self._since_ns, self._free_ns[partition]) + rank * rank_ns
+                at_ns = max(self._since_ns, self._delay_start_ns[partition]) + rank * rank_ns
                 if partition in self.leaderless:
-                    at_ns = max(at_ns, self._backoff_ns)
+                    at_ns = max(at_ns, self._backoff_until_ns)
                 if at_ns <= now_ns:
                     due_now.append(partition)
                 else:
                     next_ns = min(next_ns, at_ns)
-        return DueElections(due_now, cut_off, next_ns)
+        return _Classified(due_now, cut_off, next_ns)
 
     def _rank(self, partition: int) -> int | None:
         """The number of replicas whose turn comes before this node's; None if this node is no replica."""
         bucket = self._bucket
-        assigned, sets = bucket.assigned[partition], bucket.hard_state.cursors[partition].voters
-        voters = voting.nodes_of(sets)
+        assigned = bucket.assigned[partition]
+        voter_sets = bucket.hard_state.cursors[partition].voters
+        voters = voting.nodes_of(voter_sets)
         replicas = list(dict.fromkeys([*assigned, *voters]))
         if bucket.me not in replicas or not assigned:
             return None
@@ -140,9 +206,8 @@ class ElectionSchedule:
         if bucket.me not in assigned and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
             return None
         # The voters that this replica knows of may be outdated, so a majority of any one set may suffice.
-        if not any(
-            reaches_majority(bucket, nodes) for nodes in (assigned, *(dict(voter_set) for voter_set in sets))
-        ):
+        node_sets = [[voter.node for voter in voter_set] for voter_set in voter_sets]
+        if not any(reaches_majority(bucket, nodes) for nodes in (assigned, *node_sets)):
             return _CUT_OFF
         live = [node for node in replicas if bucket.is_up(node)]
         # Voters go first, because only they start a ballot (``election.py``), and among them the healthy
@@ -152,5 +217,5 @@ class ElectionSchedule:
 
 
 def reaches_majority(bucket: ElectionHost, nodes: Collection[NodeId]) -> bool:
-    """Whether this node has links to a majority of some nodes, itself included."""
+    """Return True if this node has links to a majority of some nodes, itself included."""
     return 2 * sum(map(bucket.is_up, nodes)) > len(nodes)

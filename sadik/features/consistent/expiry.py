@@ -3,83 +3,49 @@
 Only the leader does this work, and it replicates the results as entries of its term (``term.py``). A follower
 that used its own clock could release a lock too early, or show a key again that a client has seen expire.
 Requests call ``has_expired`` and ``delete`` before they read a record, and the garbage collector calls
-``collect``. ``write_records``, which stores changed records as one entry, also commits transactions
-(``replication.py``).
+``collect``.
 
 A record is either a key or one element of a collection. An element's name begins with its key's name, whose
 length ``key_bytes`` gives. Deleting a key hides its elements (``features/collections/__init__.py``).
-
-The calls of ``typed.look`` pass 0 as the flush timestamp of a key, because these buckets have none. They also
-pass 0 as the time, so that an expired value is still visible with its expiry.
 """
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Iterable, Sequence
 
-from sadik.errors import LimitReached
+from sadik.features.consistent.entries import write_records
 from sadik.features.consistent.term import Term
-from sadik.kernels import batch as columns
-from sadik.kernels import packets, typed, versions
-from sadik.node.data.items import WRITE, Item, digest_in, key_bytes, key_name_of
+from sadik.kernels import typed, versions
+from sadik.node.data.items import Item, digest_in, key_bytes, key_name_of, key_of
 from sadik.node.data.records import Record
-from sadik.storage.engine import Entry
+from sadik.storage.engine import Entry as StoredRecord
 
-ENTRY_BYTES_MAX = 64 << 20
-"""The size limit of one entry, not counting its largest record. An entry must fit in one message."""
+
+def _key_view(stored: bytes) -> typed.View:
+    """Return the state of a key, in which an expired value is still visible with its expiry."""
+    # These buckets have no flush timestamp, and nothing has expired at the time 0.
+    return typed.look(stored, visible_after=0, now_ms=0)
+
+
+def _element_view(stored: bytes, key_view: typed.View) -> typed.View:
+    """Like ``_key_view`` for an element, without the values that a delete of its key has hidden."""
+    return typed.look(stored, visible_after=key_view.cleared_at, now_ms=0, element=True)
 
 
 def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
-    """Whether a key or hash field has expired, but has not been deleted yet."""
+    """Return True if a key or hash field has expired, but has not been deleted yet."""
     # The earliest expiry of any value, or -1 for none. This cheap test spares most records the rest.
     if not 0 <= versions.next_expiry(stored, -1) <= now_ms:
         return False
     key = key_name_of(name)
     if key == name:
-        return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
+        return 0 <= _key_view(stored).expires_at_ms <= now_ms
     # The expiry may belong to a field value that an earlier delete of the key has already hidden.
     (key_set,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
     # If the key's record is unreadable, it is unknown what it hides.
     if key_set is None:
         return False
-    return 0 <= typed.look(stored, typed.look(key_set, 0, 0).cleared_at, 0, True).expires_at_ms <= now_ms
-
-
-def packet_of(batch: columns.Batch) -> bytes:
-    """Encode the version sets that a batch's writes have produced, as a packet for the followers."""
-    offsets = memoryview(batch.set_offsets).cast("q").tolist()
-    written = array("i", [index for index in range(batch.count) if offsets[index] != offsets[index + 1]])
-    return packets.encode_sets(batch, written, WRITE)
-
-
-def check_entry(sizes: Sequence[int]) -> None:
-    """Raise ``LimitReached`` if records of these sizes exceed the limit of one entry.
-
-    The limit leaves out the largest record, so a single record of any size fits.
-    """
-    if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
-        raise LimitReached(
-            f"atomic write too large: the limit in a strongly consistent bucket is {ENTRY_BYTES_MAX} bytes"
-        )
-
-
-def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes] = ()) -> None:
-    """Store changed records as one entry.
-
-    Raises:
-        LimitReached, StorageError: Nothing was stored.
-    """
-    if not records:
-        if removed:
-            term.write(None, b"", removed)
-        return
-    check_entry([len(record.stored) + len(record.name) for record in records])
-    batch = term.hard_state.store.batch_of(records)
-    timestamp = max([versions.timestamp_max(record.stored) for record in records])
-    term.write(batch, packet_of(batch), removed, timestamp=timestamp)
-    for record in records:
-        record.base, record.changed = record.stored, False
+    return 0 <= _element_view(stored, _key_view(key_set)).expires_at_ms <= now_ms
 
 
 def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> None:
@@ -101,7 +67,7 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
         elif not stored or not versions.is_dead(stored):
             record = Record(
                 bucket=bucket.name,
-                key=name[len(bucket.prefix) + 2 :],
+                key=key_of(name),
                 name=name,
                 digest=digest,
                 stored=stored,
@@ -116,29 +82,29 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
     write_records(term, records, to_remove)
 
 
-def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
+def collect(term: Term, records: Iterable[StoredRecord], now_ms: int) -> int:
     """Remove the given records if no request can see them. Returns how many keys have expired."""
     bucket, store = term.hard_state.bucket, term.hard_state.store
     deletable: list[Item] = []
     hidden: list[bytes] = []
     key_views: dict[bytes, typed.View | None] = {}
     expired = 0
-    for digest, _, _, name, stored in entries:
+    for digest, _, _, name, stored in records:
         assert stored is not None, "the collector leaves out records that cannot be read"
         key = key_name_of(name)
         if key == name:
             is_expired = has_expired(term, name, stored, now_ms)
             expired += is_expired
             # A collection whose last element has been removed.
-            is_empty = typed.look(stored, 0, 0).kind and not store.may_have_elements(bucket, name)
+            is_empty = _key_view(stored).kind and not store.may_have_elements(bucket, name)
             if is_expired or is_empty or versions.is_dead(stored):
                 deletable.append((digest, name, stored))
             continue
         if key not in key_views:
             (key_set,) = store.sets([digest_in(bucket, key)])
-            key_views[key] = None if key_set is None else typed.look(key_set, 0, 0)
+            key_views[key] = None if key_set is None else _key_view(key_set)
         if (key_view := key_views[key]) is not None:
-            view = typed.look(stored, key_view.cleared_at, 0, True)
+            view = _element_view(stored, key_view)
             # The byte after the key's name is the element's kind, which must be that of the collection.
             if key_view.kind != name[len(key)] or (view.value is None and view.total is None):
                 hidden.append(digest)

@@ -40,8 +40,8 @@ class Following:
         self._round = join.round
         # A cursor is a mutable position that partitions share, so that one write advances them all. A
         # partition gets the new one only when it has the leader's records. Until then it keeps its old one,
-        # or it would claim writes that it lacks in an election. The first partition names the stored cursor.
-        cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
+        # or it would claim writes that it lacks in an election.
+        cursor = self._cursor = hard_state.new_cursor(join.position, first_partition=self.partitions[0])
         # Many partitions share an old cursor, so build each position only once.
         positions = {
             shared: shared.position
@@ -57,11 +57,14 @@ class Following:
         for partition, base, changed in join.origins:
             own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
-            (same if is_same and hard_state.conditions[partition] == INTACT else differing).append(partition)
+            if is_same and hard_state.conditions[partition] == INTACT:
+                same.append(partition)
+            else:
+                differing.append(partition)
         hard_state.mark_intact(same, cursor)
         self._receiver = CopyReceiver(hard_state, differing, lambda partition: cursor)
 
-    def begin(self) -> None:
+    def confirm_and_copy(self) -> None:
         """Acknowledge to the leader, and request the next page of differing records, if any."""
         self.confirm()
         self._compare()
@@ -86,10 +89,10 @@ class Following:
     def _compare(self) -> None:
         """Request the next page of the state transfer, unless all partitions are copied."""
         name, uncopied = self._hard_state.bucket.name, list(self._receiver.uncopied)
-        # The empty list is ``Compare.positions``. Only a candidate needs its source to stay at one position.
-        # A follower gets the leader's changes during the transfer in its rounds.
+        # Only a candidate needs its source to stay at the same ``positions``. A follower gets the leader's
+        # changes during the transfer in its rounds.
         if uncopied and not self._session.send(
-            Compare(name, self._receiver.next_request(), [], uncopied=uncopied)
+            Compare(name, self._receiver.next_request(), positions=[], uncopied=uncopied)
         ):
             # Otherwise this replica would acknowledge all rounds, but never finish its transfer.
             self.leave("the send queue to the leader is full")
@@ -99,7 +102,7 @@ class Following:
             self._on_round(message)
         elif isinstance(message, Differences):
             self._receiver.store_reply(message.ranges)
-            self.begin()
+            self.confirm_and_copy()
         elif isinstance(message, End):
             self._on_end(self)
 
@@ -119,7 +122,8 @@ class Following:
             # changes are buffered with the transfer, or dropped if a later page will bring them.
             if self._receiver.uncopied:
                 packet, removed = self._receiver.filter_entry(packet, removed)
-            packets += [packet] if packet else []
+            if packet:
+                packets.append(packet)
             # Consecutive entries are stored in one write, which takes only its last entry's removals and
             # voters. So an entry with either ends the write. Removals could not be collected anyway: if this
             # entry removes a key and the next one sets it again, one write would lose their order.

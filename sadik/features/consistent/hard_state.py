@@ -4,8 +4,8 @@ It consists of the records and, per partition, the promised ballot, the position
 (``voting.py``). Elections, leaders and followers all write through ``HardState``.
 
 The engine's *system values* are small named values outside all buckets. This module stores its table as
-``exact:<space>``, and each term's latest timestamp as ``exact:<space>:<slot>``, where the space is the
-bucket's storage space.
+``exact:<space>``, and each term's latest timestamp as ``exact:<space>:<first partition>``, where the space
+is the bucket's storage space.
 
 Every change is one *step*, an atomic write of the engine (``Engine.write_step``), so records and positions
 agree after any crash. The partitions of one term share their position, a ``TermCursor``. A write therefore
@@ -61,14 +61,14 @@ class TermCursor:
 
     Attributes:
         serial: A number that is unique among the cursors of this hard state.
-        slot: The term's first partition, which names the system value that stores the timestamp.
+        first_partition: Names the system value in which ``append`` stores the timestamp.
     """
 
     ballot: Ballot
     stamp: int
     voters: Voters
     serial: int = 0
-    slot: int = 0
+    first_partition: int = 0
 
     @property
     def position(self) -> Position:
@@ -88,6 +88,16 @@ class SalvagedPartitions(NamedTuple):
     is_total: bool
 
 
+class _StoredCursor(NamedTuple):
+    """A ``TermCursor`` in the stored table."""
+
+    ballot: Ballot
+    stamp: int
+    voters: Voters
+    serial: int
+    first_partition: int
+
+
 class _StateRow(msgspec.Struct, array_like=True):
     """Partitions with the same state. ``serial`` identifies their cursor."""
 
@@ -98,24 +108,37 @@ class _StateRow(msgspec.Struct, array_like=True):
 
 
 class _StateTable(msgspec.Struct, array_like=True):
-    """The stored table. ``serial`` is the last one issued, and ``cursors`` has ``TermCursor`` fields."""
+    """The stored table. ``serial`` is the last serial number that a cursor was given."""
 
     incarnation: int
     serial: int
-    cursors: list[tuple[Ballot, int, Voters, int, int]]
+    cursors: list[_StoredCursor]
     rows: list[_StateRow]
-    opened: bytes = b""
+    opened_bitmap: bytes = b""
     losses: list[SalvagedPartitions] = []
+
+
+def _table_name(space: int) -> bytes:
+    return b"exact:%d" % space
+
+
+def _timestamp_name(table_name: bytes, cursor: TermCursor) -> bytes:
+    return b"%b:%d" % (table_name, cursor.first_partition)
+
+
+def is_hard_state(name: bytes, space: int) -> bool:
+    """Return True if a system value belongs to the hard state of a storage space."""
+    return name == _table_name(space) or name.startswith(_table_name(space) + b":")
 
 
 def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) -> dict[int, TermCursor]:
     """Return a table's cursors by serial number, advanced to the timestamps stored after the table."""
-    cursors = {fields[3]: TermCursor(*fields) for fields in table.cursors}
+    cursors = {cursor.serial: TermCursor(*cursor) for cursor in table.cursors}
     for cursor in cursors.values():
         serial, timestamp = _TIMESTAMP.unpack(
-            stored.get(b"%b:%d" % (name, cursor.slot), bytes(_TIMESTAMP.size))
+            stored.get(_timestamp_name(name, cursor), bytes(_TIMESTAMP.size))
         )
-        # A later term with the same first partition reuses the slot. Its timestamp must not advance an older
+        # A later term with the same first partition reuses the name. Its timestamp must not advance an older
         # cursor that other partitions still have, or they would claim writes that they lack.
         if serial == cursor.serial:
             cursor.stamp = max(cursor.stamp, timestamp)
@@ -128,7 +151,7 @@ def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[
     Raises:
         CorruptRecord: The hard state cannot be read.
     """
-    name = b"exact:%d" % space
+    name = _table_name(space)
     if name not in stored:
         return {}
     with reading("the state of a strongly consistent bucket"):
@@ -144,6 +167,11 @@ def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[
 class HardState:
     """Stores one replica's records, promises and positions for one bucket, in atomic steps.
 
+    Other classes read the stored attributes, but change them only through the methods. A method that changes
+    one must reset ``_is_saved``, so that the next step writes the table. If it changes ``promised``,
+    ``cursors`` or ``conditions``, it must also add the partition to ``_moved``, so that it gets its new row.
+    ``changed``, ``emptied`` and ``absent_since_creation`` are not stored, and may be written directly.
+
     Args:
         stored: The system values of the engine.
         always_syncs: A step counts only after fsync, whatever the node's sync mode is.
@@ -154,9 +182,10 @@ class HardState:
         cursors: By partition, the position of this replica's copy.
         conditions: By partition, the condition of the copy (``voting.CONDITIONS``).
         changed: By partition, a timestamp after which its records have not changed.
-        emptied: Partitions that are known to have no records here.
-        opened: A bitmap of the partitions that have ever served requests, as far as this node knows. The
-            first byte holds partitions 0 to 7.
+        emptied: The partitions that ``cleanup.py`` has emptied, and need not scan again. A replica gets
+            records only after a new promise, so ``promise`` takes a partition out.
+        opened_bitmap: The partitions that have ever served requests, as far as this node knows. The first
+            byte holds partitions 0 to 7.
         losses: The recent salvages by this node.
         absent_since_creation: The members that have been absent since this process saw the bucket created.
             They have no copy, so the first election does not wait for them.
@@ -183,19 +212,19 @@ class HardState:
         self.conditions = [INCOMPLETE] * count
         self.changed = np.zeros(count, np.uint64)
         self.emptied: set[int] = set()
-        self.opened = bytes(-(-count // 8))
+        self.opened_bitmap = bytes(-(-count // 8))
         self.losses: list[SalvagedPartitions] = []
         self.absent_since_creation: set[NodeId] = set()
         self._sync = sync
         self._awaits_syncs = always_syncs or sync.is_always_awaited
         self._entropy = entropy
-        self._name = b"exact:%d" % bucket.space
+        self._name = _table_name(bucket.space)
         self._shift = np.uint16(16 - partition_bits)
         self._serial = self._ticket = 0
         # The rows of the last table, each partition's row, and the partitions whose state has changed since.
         self._rows: defaultdict[tuple[Ballot, TermCursor, int], set[int]] = defaultdict(set)
         self._row_of = [set[int]()] * count
-        self._dirty = set(range(count))
+        self._moved = set(range(count))
         self._is_saved = self._name in stored
         if self._is_saved:
             with reading("the state of a strongly consistent bucket"):
@@ -204,7 +233,8 @@ class HardState:
     def _load(self, stored: Mapping[bytes, bytes]) -> None:
         table = msgspec.msgpack.decode(stored[self._name], type=_StateTable)
         self.incarnation, self._serial = table.incarnation, table.serial
-        self.opened, self.losses = table.opened or self.opened, table.losses
+        self.opened_bitmap = table.opened_bitmap or self.opened_bitmap
+        self.losses = table.losses
         cursors = _cursors_of(table, self._name, stored)
         for row in table.rows:
             cursor = cursors[row.serial]
@@ -214,57 +244,57 @@ class HardState:
                 self.promised[partition], self.cursors[partition] = row.promised, cursor
                 self.conditions[partition] = row.condition
 
-    def _name_of(self, cursor: TermCursor) -> bytes:
-        return b"%b:%d" % (self._name, cursor.slot)
-
     def _table(self) -> bytes:
         """Encode the table of all partitions, regrouping only those whose state has changed."""
         rows = self._rows
-        for partition in self._dirty:
+        for partition in self._moved:
             self._row_of[partition].discard(partition)
             row = self._row_of[partition] = rows[
                 self.promised[partition], self.cursors[partition], self.conditions[partition]
             ]
             row.add(partition)
-        self._dirty = set()
+        self._moved = set()
         for state in [state for state, row in rows.items() if not row]:
             del rows[state]
         cursors = dict.fromkeys(cursor for _, cursor, _ in rows)
         table = _StateTable(
             self.incarnation,
             self._serial,
-            [(cursor.ballot, cursor.stamp, cursor.voters, cursor.serial, cursor.slot) for cursor in cursors],
+            [_StoredCursor(*cursor.position, cursor.serial, cursor.first_partition) for cursor in cursors],
             [
                 _StateRow(ballot, cursor.serial, condition, list(partitions))
                 for (ballot, cursor, condition), partitions in rows.items()
             ],
-            self.opened,
+            self.opened_bitmap,
             self.losses,
         )
         return msgspec.msgpack.encode(table)
 
     # Changes in memory, which the next step persists.
 
-    def new_cursor(self, position: Position, slot: int = 0) -> TermCursor:
-        """Create a cursor at a position. It is stored once some partition refers to it."""
+    def new_cursor(self, position: Position, *, first_partition: int = 0) -> TermCursor:
+        """Create a cursor at a position. It is stored once some partition refers to it.
+
+        Only a cursor that ``append`` will advance needs its term's ``first_partition``.
+        """
         self._serial += 1
         self._is_saved = False
-        return TermCursor(*position, self._serial, slot)
+        return TermCursor(*position, self._serial, first_partition)
 
     def promise(self, partitions: Iterable[int], ballot: Ballot) -> None:
         """Raise the promised ballot of some partitions. A lower ballot changes nothing."""
         for partition in partitions:
             if self.promised[partition] < ballot:
                 self.promised[partition] = ballot
-                self._dirty.add(partition)
-            self.emptied.discard(partition)
+                self._moved.add(partition)
+                self.emptied.discard(partition)
         self._is_saved = False
 
     def mark_intact(self, partitions: Iterable[int], cursor: TermCursor) -> None:
         """Mark partitions as intact: they have exactly the records of the cursor's position."""
         for partition in partitions:
             self.cursors[partition], self.conditions[partition] = cursor, INTACT
-            self._dirty.add(partition)
+            self._moved.add(partition)
         self._is_saved = False
 
     def downgrade(self, partitions: Iterable[int], condition: int) -> None:
@@ -275,22 +305,26 @@ class HardState:
         for partition in partitions:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
-                self._dirty.add(partition)
+                self._moved.add(partition)
                 self._is_saved = False
 
     def note_opened(self, bits: bytes) -> bool:
         """Add a bitmap of partitions that have served requests. Returns whether any was new."""
-        both = int.from_bytes(self.opened, "little") | int.from_bytes(bits[: len(self.opened)], "little")
-        before, self.opened = self.opened, both.to_bytes(len(self.opened), "little")
-        self._is_saved &= before == self.opened
-        return before != self.opened
+        size = len(self.opened_bitmap)
+        known = int.from_bytes(self.opened_bitmap, "little")
+        merged = known | int.from_bytes(bits[:size], "little")
+        if merged == known:
+            return False
+        self.opened_bitmap = merged.to_bytes(size, "little")
+        self._is_saved = False
+        return True
 
     def bits_of(self, partitions: Iterable[int]) -> bytes:
-        """Encode partitions as a bitmap like ``opened``."""
-        return sum([1 << partition for partition in partitions]).to_bytes(len(self.opened), "little")
+        """Encode partitions as a bitmap like ``opened_bitmap``."""
+        return sum([1 << partition for partition in partitions]).to_bytes(len(self.opened_bitmap), "little")
 
     def has_opened(self, partition: int) -> bool:
-        return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
+        return bool(self.opened_bitmap[partition >> 3] >> (partition & 7) & 1)
 
     def note_loss(self, partitions: Iterable[int], *, is_total: bool) -> None:
         """Record that partitions were salvaged, so that operators see a possible data loss."""
@@ -316,7 +350,7 @@ class HardState:
     def save(self) -> None:
         """Persist the changes in memory, if there are any."""
         if not self._is_saved:
-            self._step(None, (), [])
+            self._step(batch=None, removed=(), system=[])
 
     def append(
         self,
@@ -333,9 +367,14 @@ class HardState:
         """
         before = cursor.voters
         if voters is not None:
-            cursor.voters, self._is_saved = voters, False
+            cursor.voters = voters
+            self._is_saved = False
         try:
-            self._step(batch, removed, [(self._name_of(cursor), _TIMESTAMP.pack(cursor.serial, timestamp))])
+            self._step(
+                batch,
+                removed,
+                [(_timestamp_name(self._name, cursor), _TIMESTAMP.pack(cursor.serial, timestamp))],
+            )
         except StorageError:
             cursor.voters = before
             raise
@@ -359,11 +398,14 @@ class HardState:
             self.mark_intact([partition], cursor)
         try:
             if batch is not None or removed:
-                self._step(batch, removed, [(self._name, self._table())] if self._is_saved else [])
+                # The table says which position and condition these records belong to. Always writing it
+                # with them is simply the safe choice: this is not the path of client writes.
+                self._is_saved = False
+                self._step(batch, removed, system=[])
         except StorageError:
             for partition, cursor, condition in before:
                 self.cursors[partition], self.conditions[partition] = cursor, condition
-                self._dirty.add(partition)
+                self._moved.add(partition)
             raise
         for partition, cursor in cursors.items():
             self.changed[partition] = cursor.stamp
@@ -427,9 +469,15 @@ def store_step(
 ) -> int:
     """Write records and hard state atomically, and return the engine's sync ticket.
 
-    No Merkle tree is updated, because strongly consistent buckets do not use anti-entropy.
+    This is the counterpart of ``BatchStore._store``, without the parts that only eventually consistent
+    buckets need:
+
+    - The Merkle trees, because there is no anti-entropy.
+    - The hybrid clock and its stored bound, because a term issues its own timestamps, above its position.
+    - ``Bucket.newest``, because a flush deletes the keys instead of hiding them by a timestamp.
     """
-    if has_listeners := store.changes.has_listeners:
+    has_listeners = store.changes.has_listeners
+    if has_listeners:
         store.changes.prepare(batch, removed)
     try:
         store.ticket_last = store.engine.write_step(batch, removed, system)

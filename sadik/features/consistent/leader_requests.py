@@ -4,7 +4,7 @@ They read records, whole collections and the marks that ``WATCH`` compares, and 
 partitions. ``replication.py`` uses the reads when a transaction needs a key that another node leads.
 
 The leader replies only after a majority has confirmed the state that it read, so the requester never gets
-data that could still be lost.
+data that could still be lost. The message kind is ``OWNER``, the protocol's name for a leader.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ READ_ONLY_COPY: Final = _CopyDotSource(STRONG_ACTOR, 0)
 class _LeaderRequest(Packed, array_like=True, frozen=True):
     """A request for the leader of a partition.
 
-    Callers pass 0 as ``timeout_ms``. The node that forwards the request fills in the time that is left.
+    Callers pass ``timeout_ms=0``. The node that forwards the request fills in the time that is left.
     """
 
     bucket: BucketName
@@ -113,14 +113,33 @@ class LeaderReply(Packed, array_like=True, frozen=True):
     """The leader's reply, which a majority has confirmed.
 
     Attributes:
-        number: The leader's wall clock for ``ReadSets``, the clear timestamp for ``ReadCollection``, the mark
-            for ``Mark``, or the number of keys that kept another value for ``Restore``.
+        number: The result, whose meaning depends on the request. Read it through the properties below.
         exist: For each record of ``ReadSets``, whether it is a collection with at least one element.
     """
 
     number: int = 0
     items: Sequence[Item] = ()
     exist: Sequence[bool] = ()
+
+    @property
+    def wall_ms(self) -> int:
+        """For ``ReadSets``: the leader's wall clock."""
+        return self.number
+
+    @property
+    def cleared_at(self) -> int:
+        """For ``ReadCollection``: the collection's clear timestamp."""
+        return self.number
+
+    @property
+    def mark(self) -> int:
+        """For ``Mark``: the value that ``WATCH`` compares."""
+        return self.number
+
+    @property
+    def kept_keys(self) -> int:
+        """For ``Restore``: the number of keys that have kept another value."""
+        return self.number
 
 
 class LeaderRequests:
@@ -202,20 +221,17 @@ class LeaderRequests:
         self, term: Term | None, hashed_key: HashedKey, kind: int
     ) -> kernel.CollectionIndex | None:
         """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
-        loaded: kernel.CollectionIndex | None = None
         # A load only fills the cache. The key is read again afterwards, because it may have changed
-        # meanwhile.
+        # meanwhile. A whole collection is in the cache when its load returns, so the loop repeats only if the
+        # key has changed.
         while term is None or term.is_open:
             (record,) = self._records(term, [(hashed_key.bucket.name, hashed_key.key)]).values()
             if record.kind != kind:
                 if record.exists:
                     raise WrongType
                 return None
-            if (
-                cached := self._local.cache.find(
-                    hashed_key.name, hashed_key.digest, kind, record.view.cleared_at
-                )
-            ) is not None:
+            cached = self._local.cache.find(hashed_key.name, hashed_key.digest, kind, record.view.cleared_at)
+            if cached is not None:
                 record.dot_source.expire_fields(hashed_key.digest, cached.collection, record.now_ms)
                 return cached.collection
             loaded = await self._load(hashed_key, kind, record.view.cleared_at)
@@ -231,7 +247,8 @@ class LeaderRequests:
             for first in range(0, count, _CONCURRENT_MAX):
                 partitions = range(first, min(count, first + _CONCURRENT_MAX))
                 await wait_all(
-                    self.ask(Clear(name, partition, 0), self.deadline_ns(options)) for partition in partitions
+                    self.ask(Clear(name, partition, timeout_ms=0), self.deadline_ns(options))
+                    for partition in partitions
                 )
         except SadikError as error:
             # Drop the outcome of the one request from its message, because other partitions may be cleared.
@@ -242,23 +259,26 @@ class LeaderRequests:
 
     async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
         """Run ``restoring.restore`` at the leader, and wait for a majority. Raises ``Unavailable``."""
-        return (
-            await self.ask(Restore(name, partition, 0, pieces), self.deadline_ns(RequestOptions()))
-        ).number
+        request = Restore(name, partition, timeout_ms=0, pieces=pieces)
+        return (await self.ask(request, self.deadline_ns(RequestOptions()))).kept_keys
 
     async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
-        """Return once each partition has a leader that a majority follows. Raises ``Unavailable``."""
-        # Partitions with the same replicas open together, so it is enough to probe one of them.
+        """Wait for the first elections of a bucket. Raises ``Unavailable``.
+
+        This probes one partition of each replica set, because those normally share a term. If a term was
+        split for a slow state transfer, requests for its other partitions may still have to wait.
+        """
         partitions = list(
             {replicas: partition for partition, replicas in enumerate(self._buckets[name].assigned)}.values()
         )
         await wait_all(
-            self.ask(ReadSets(name, partition, 0, []), self.deadline_ns(options)) for partition in partitions
+            self.ask(ReadSets(name, partition, timeout_ms=0, addresses=[]), self.deadline_ns(options))
+            for partition in partitions
         )
 
     # Requests to the leader.
 
-    async def _pause(self, error: Unavailable, deadline_ns: int) -> None:
+    async def _wait_for_retry(self, error: Unavailable, deadline_ns: int) -> None:
         """Sleep for a tick before a retry. Raises the error instead if no retry can succeed in time."""
         if not isinstance(error, Misrouted):
             raise error
@@ -275,7 +295,7 @@ class LeaderRequests:
             try:
                 return await self._run_or_forward(request, deadline_ns, is_forwarded=False)
             except Misrouted as error:
-                await self._pause(error, deadline_ns)
+                await self._wait_for_retry(error, deadline_ns)
 
     async def _run_or_forward(
         self, request: LeaderRequest, deadline_ns: int, *, is_forwarded: bool
@@ -327,49 +347,53 @@ class LeaderRequests:
     async def _answer(self, term: Term, request: LeaderRequest) -> LeaderReply:
         """Execute a request as the leader. The caller must still have a majority confirm the reply."""
         if isinstance(request, ReadSets):
-            now_ms = self._store.clock.wall_ms()
-            addresses = [(request.bucket, *names) for names in request.addresses]
-            by_address = self._records(term, addresses)
-            records = [by_address[address] for address in addresses]
-            exist = [not record.element and bool(record.kind) and record.exists for record in records]
-            if not all(record.readable for record in records):
-                raise CorruptRecord("the stored record of this key cannot be read")
-            for record, exists in zip(records, exist, strict=True):
-                if record.kind == typed.HASH and not exists:
-                    # Loading the hash removes its expired fields, which the next leader might show again.
-                    with suppress(LimitReached, WrongType):
-                        await self._local_collection(
-                            term, HashedKey.of(term.hard_state.bucket, record.key), typed.HASH
-                        )
-            return LeaderReply(
-                now_ms, [(record.digest, record.name, record.stored) for record in records], exist
-            )
+            return await self._read_sets(term, request)
         if isinstance(request, Mark):
-            # The read deletes an already expired key now, so that this does not count as a change later.
-            (record,) = self._records(term, [(request.bucket, request.key)]).values()
-            if record.kind in (typed.SET, typed.SORTED):
-                # Only a cached collection can show that a write has left a member unchanged.
-                with suppress(LimitReached, WrongType):
-                    await self._local_collection(
-                        term, HashedKey.of(term.hard_state.bucket, request.key), record.kind
-                    )
-            return LeaderReply(self._local.marks.of(record.digest, term))
+            return await self._read_mark(term, request)
         if isinstance(request, ReadCollection):
             hashed_key = HashedKey.of(term.hard_state.bucket, request.key)
             collection = await self._local_collection(term, hashed_key, request.kind)
-            return (
-                LeaderReply()
-                if collection is None
-                else LeaderReply(collection.cleared_at, self._elements(hashed_key))
-            )
+            if collection is None:
+                return LeaderReply()
+            return LeaderReply(collection.cleared_at, self._elements(hashed_key))
         if isinstance(request, Restore):
-            read = partial(self._readable, term, request.bucket)
+            read = partial(self._read_key, term, request.bucket)
             return LeaderReply(await restoring.restore(term, request.pieces, read))
         await self._clear(term, request.partition)
         return LeaderReply()
 
-    def _readable(self, term: Term, name: bytes, key: bytes) -> Record:
-        """Read a key as the leader. A salvaged term treats an unreadable record as missing."""
+    async def _read_sets(self, term: Term, request: ReadSets) -> LeaderReply:
+        now_ms = self._store.clock.wall_ms()
+        addresses = [(request.bucket, *names) for names in request.addresses]
+        by_address = self._records(term, addresses)
+        records = [by_address[address] for address in addresses]
+        exist = [not record.element and bool(record.kind) and record.exists for record in records]
+        if not all(record.readable for record in records):
+            raise CorruptRecord("the stored record of this key cannot be read")
+        for record, exists in zip(records, exist, strict=True):
+            if record.kind == typed.HASH and not exists:
+                # Loading the hash removes its expired fields, which the next leader might show again.
+                await self._try_to_load(term, record)
+        return LeaderReply(now_ms, [(record.digest, record.name, record.stored) for record in records], exist)
+
+    async def _read_mark(self, term: Term, request: Mark) -> LeaderReply:
+        # The read deletes an already expired key now, so that this does not count as a change later.
+        (record,) = self._records(term, [(request.bucket, request.key)]).values()
+        if record.kind in (typed.SET, typed.SORTED):
+            # Only a cached collection can show that a write has left a member unchanged.
+            await self._try_to_load(term, record)
+        return LeaderReply(self._local.marks.of(record.digest, term))
+
+    async def _try_to_load(self, term: Term, record: Record) -> None:
+        """Load a key's collection into the cache, unless it is too large or has changed its type."""
+        with suppress(LimitReached, WrongType):
+            await self._local_collection(term, HashedKey.of(term.hard_state.bucket, record.key), record.kind)
+
+    def _read_key(self, term: Term, name: bytes, key: bytes) -> Record:
+        """Read a key as the leader. A salvaged term treats an unreadable record as missing.
+
+        In any other term ``_records`` raises ``Misrouted`` for it, because ``mark_unverified`` ends the term.
+        """
         (record,) = self._records(term, [(name, key)]).values()
         if not record.readable:
             record.begin_with(b"")
@@ -396,7 +420,11 @@ class LeaderRequests:
         return items
 
     async def _clear(self, term: Term, partition: int) -> None:
-        """Delete the keys of a partition, one page per entry."""
+        """Delete the keys of a partition, one page per entry.
+
+        If the term ends, the next leader repeats the request. Earlier pages may be deleted by then, although
+        the ``Misrouted`` says that nothing was done. ``clear`` corrects that outcome for the client.
+        """
         hard_state = term.hard_state
         after, last = digest_range(partition, hard_state.partition_bits)
         while page := self._store.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):

@@ -30,7 +30,7 @@ class Poll(_StrongMessage, tag=1, frozen=True):
     """Requests a replica's state of some partitions. With a ballot, the replica first promises it.
 
     Attributes:
-        opened: The sender's ``HardState.opened``, or empty. The receiver merges it into its own.
+        opened: The sender's ``HardState.opened_bitmap``, or empty. The receiver merges it into its own.
     """
 
     bucket: bytes
@@ -40,7 +40,7 @@ class Poll(_StrongMessage, tag=1, frozen=True):
 
 
 class PollReply(_StrongMessage, tag=2, frozen=True):
-    """The answer to ``Poll``, in the order of the partitions, with the sender's ``HardState.opened``."""
+    """The answer to ``Poll``, in the order of the partitions, with the sender's bitmap of opened ones."""
 
     copies: list[Copy]
     opened: bytes = b""
@@ -104,12 +104,16 @@ class Confirm(_StrongMessage, tag=5, frozen=True):
 
 
 class Range(NamedTuple):
-    """The records of a partition with ``after`` < digest <= ``last``, each as its digest and its hash."""
+    """The records of a partition with ``after`` < digest <= ``last``.
+
+    Attributes:
+        hashes: 32 bytes for each of the sender's records: its digest, and then a hash of its version set.
+    """
 
     partition: int
     after: bytes
     last: bytes
-    fingerprints: bytes
+    hashes: bytes
 
 
 class Compare(_StrongMessage, tag=6, frozen=True):

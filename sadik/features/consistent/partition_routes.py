@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, Protocol
 
+from sadik.features.consistent.election import Election
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import Term
 from sadik.ids import NodeId
@@ -17,6 +18,8 @@ from sadik.ids import NodeId
 _AVOID_NS: Final = 3_000_000_000
 """A replica that has reported no leader is avoided for this long. It repeats the report periodically."""
 
+Role = Term | Following | Election | None
+"""This node's role in a partition: leader, follower, candidate or none."""
 PartitionRoute = Term | NodeId | None
 """The route of a partition's requests: an open term of this node, another node, or none yet."""
 
@@ -29,7 +32,7 @@ class PartitionRoutesHost(Protocol):
     degraded: Collection[NodeId]
 
     @property
-    def roles(self) -> Sequence[object]: ...
+    def roles(self) -> Sequence[Role]: ...
 
     def is_up(self, node: NodeId) -> bool: ...
 
@@ -38,12 +41,13 @@ class PartitionRoutes:
     """Keeps the route of each partition current.
 
     Attributes:
-        down: The nodes that serve no requests. A node with an empty disk has links before it does.
+        not_serving: The nodes that the view does not count as up, even if they are linked, such as one that
+            has just started with an empty disk. The bucket sets this, and must then call ``on_change``.
         is_single: All partitions have the same known route, as of the last ``current``.
     """
 
     def __init__(self, bucket: PartitionRoutesHost) -> None:
-        self.down: Collection[NodeId] = ()
+        self.not_serving: Collection[NodeId] = ()
         self.is_single = False
         self._bucket = bucket
         # By partition: the routes that follow from this node's roles, and the same completed with guesses.
@@ -54,14 +58,14 @@ class PartitionRoutes:
         self._must_check_guesses = False
         # By replica: its partitions that this node does not hold, and its (serves, degraded) at the last
         # guess.
-        self._foreign: dict[NodeId, list[int]] = {}
+        self._guessed_partitions: dict[NodeId, list[int]] = {}
         self._states: dict[NodeId, tuple[bool, bool]] = {}
         # By partition, a replica that knows the leader.
         self._via: dict[int, NodeId] = {}
         # By replica: until when it is avoided in each partition.
         self._avoided: dict[NodeId, dict[int, int]] = {}
 
-    def current(self, is_forwarded: bool) -> list[PartitionRoute]:
+    def current(self, *, is_forwarded: bool) -> list[PartitionRoute]:
         """Return the route of each partition, without guesses for a forwarded request (``is_forwarded``)."""
         if self._must_check_guesses:
             self._find_outdated_guesses()
@@ -71,10 +75,11 @@ class PartitionRoutes:
 
     def on_layout(self) -> None:
         """Invalidate all routes, because the layout has changed the replicas."""
-        self._foreign = {}
+        self._guessed_partitions = {}
         for partition, assigned in enumerate(self._bucket.assigned):
-            for node in () if self._bucket.me in assigned else assigned:
-                self._foreign.setdefault(node, []).append(partition)
+            if self._bucket.me not in assigned:
+                for node in assigned:
+                    self._guessed_partitions.setdefault(node, []).append(partition)
         self._stale.update(range(len(self._known)))
         self._must_check_guesses = True
 
@@ -114,7 +119,7 @@ class PartitionRoutes:
         """Invalidate the guesses that involve a replica whose link or health has changed."""
         self._must_check_guesses = False
         self._stale.update(self._via)
-        for node, partitions in self._foreign.items():
+        for node, partitions in self._guessed_partitions.items():
             state = self._serves(node), node in self._bucket.degraded
             if self._states.get(node) != state:
                 self._states[node] = state
@@ -126,11 +131,12 @@ class PartitionRoutes:
         guesses: dict[object, NodeId | None] = {}
         for partition in self._stale:
             role = roles[partition]
-            route = known[partition] = None if role is None else _route_of(role)
+            route = known[partition] = _route_of(role)
             if route is None:
                 route = self._via.get(partition)
                 if route is None or not self._serves(route):
-                    # A candidate, or a leader whose term is not open, lets requests wait for its own outcome.
+                    # No replica is known to have a leader. A candidate, or a leader whose term is not open,
+                    # then lets requests wait for its own outcome.
                     route = self._guess(partition, guesses) if role is None else None
             guessed[partition] = route
         self._stale.clear()
@@ -154,11 +160,11 @@ class PartitionRoutes:
         return guesses[assigned, avoided]
 
     def _serves(self, node: NodeId) -> bool:
-        return self._bucket.is_up(node) and node not in self.down
+        return self._bucket.is_up(node) and node not in self.not_serving
 
 
-def _route_of(role: object) -> PartitionRoute:
-    """Return the route that a role implies; None for a candidate or a term that is not open."""
+def _route_of(role: Role) -> PartitionRoute:
+    """Return the route that a role implies. Only a follower and the leader of an open term have one."""
     if isinstance(role, Following):
         return role.leader
     return role if isinstance(role, Term) and role.is_open else None

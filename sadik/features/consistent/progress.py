@@ -1,10 +1,15 @@
-"""The leader's bookkeeping of how far each replica has followed its term (``term.py``)."""
+"""The leader's bookkeeping of how far each replica has followed its term (``term.py``).
+
+A *round* is one numbered message from the leader to its followers, with the writes since the last one.
+``Voters`` is one set of voters, or two during a membership change. A majority is then needed in each.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from sadik.errors import QuorumMissed
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.features.consistent.voting import Voter, Voters, is_majority
 from sadik.ids import NodeId
@@ -19,11 +24,12 @@ class Follower:
         incarnation: 0 until the replica has answered.
         is_caught_up: The replica follows, and has all records.
         is_full: The replica is at its memory limit, as of its last acknowledgement.
-        uncopied: The partitions that the replica still has to copy, as of its last ``Compare``.
-        answered: The last round that the replica has acknowledged.
+        uncopied: The partitions that the replica still has to copy, as of its last ``Compare``. It copies
+            them in this order.
+        answered: The last round that the replica has acknowledged, even while copying. It shows liveness.
         confirmed: The last round that it acknowledged with all records. Only this counts for a majority.
         silent_since_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
-        invite_ns: The replica is not invited again before this time.
+        invite_at_ns: The replica is not invited again before this time.
     """
 
     session: ReplicaSession | None = None
@@ -34,7 +40,7 @@ class Follower:
     answered: int = 0
     confirmed: int = 0
     silent_since_ns: int = 0
-    invite_ns: int = 0
+    invite_at_ns: int = 0
 
 
 def caught_up_voters(followers: Mapping[NodeId, Follower]) -> list[Voter]:
@@ -44,18 +50,58 @@ def caught_up_voters(followers: Mapping[NodeId, Follower]) -> list[Voter]:
     ]
 
 
-def division_of(
+def copying_voters(followers: Mapping[NodeId, Follower]) -> list[Voter]:
+    """Return the replicas that have accepted their invitation, but have not finished their state transfer."""
+    return [
+        Voter(node, follower.incarnation)
+        for node, follower in followers.items()
+        if follower.session and follower.answered and not follower.is_caught_up
+    ]
+
+
+def majority_round(voters: Voters, followers: Mapping[NodeId, Follower]) -> int:
+    """Return the last round that a majority of each voter set has confirmed."""
+    medians = []
+    for voter_set in voters:
+        # The acknowledgements of another incarnation do not count for a voter.
+        rounds = [
+            followers[node].confirmed if followers[node].incarnation == incarnation else 0
+            for node, incarnation in voter_set
+        ]
+        # More than half of the sorted values are at or above the lower median.
+        medians.append(sorted(rounds)[(len(rounds) - 1) // 2])
+    return min(medians)
+
+
+def quorum_error(voters: Voters, followers: Mapping[NodeId, Follower], number: int, why: str) -> QuorumMissed:
+    """Return the error for unconfirmed requests, which names each voter that lacks round ``number``."""
+    newest = voters[-1]
+    reasons = tuple(
+        (str(node), "it has not confirmed" if follower.is_caught_up else "it is not following the leader")
+        for node, _ in newest
+        if (follower := followers[node]).confirmed < number
+    )
+    return QuorumMissed(
+        f"no majority of the partition's replicas has confirmed: {why}",
+        required=len(newest) // 2 + 1,
+        received=len(newest) - len(reasons),
+        reasons=reasons,
+    )
+
+
+def split_groups(
     partitions: Sequence[int], voters: Voters, followers: Mapping[NodeId, Follower]
 ) -> list[list[int]]:
     """Group a term's partitions into those that a majority has, the one being copied, and the rest.
 
-    The majority is completed with the followers that have the fewest partitions left to copy. The result is
-    empty if no division would help.
+    The caught-up replicas must not be a majority yet. It is completed with the followers that have the fewest
+    partitions left to copy. The result is empty if splitting the term would not help.
 
     The one being copied is a group of its own because it is probably large. Its group has a separate
     transfer, so the rest need not wait behind it.
     """
-    agreed, lacking = caught_up_voters(followers), dict[int, None]()
+    agreed = caught_up_voters(followers)
+    lacking: dict[int, None] = {}  # A set in copy order.
     copying = [(node, follower) for node, follower in followers.items() if follower.uncopied]
     for node, follower in sorted(copying, key=lambda pair: len(pair[1].uncopied)):
         agreed.append(Voter(node, follower.incarnation))

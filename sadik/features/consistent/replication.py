@@ -2,7 +2,8 @@
 
 ``features/transactions/interface.py`` documents the methods. A partition's leader runs a transaction on its
 local records, like a single-node cluster, and commits it immediately. The replies wait until a majority has
-confirmed everything that the transaction read and wrote.
+confirmed everything that the transaction read and wrote. A ``Term`` is a group of partitions that this node
+leads, and an *entry* is one atomic write that a term replicates (``term.py``).
 
 Records of other partitions are *foreign*. The transaction reads copies of them, which their leaders return
 only after a majority has confirmed them (``leader_requests.py``).
@@ -25,7 +26,7 @@ from sadik.features.collections.remote_copies import (
     RemoteCopies,
     SentFingerprints,
 )
-from sadik.features.consistent import expiry
+from sadik.features.consistent import entries, expiry
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.leader_requests import (
     READ_ONLY_COPY,
@@ -75,14 +76,14 @@ class StrongReplication(Feature):
     def __init__(
         self,
         strong: StrongService,
-        records: LeaderRequests,
+        leader_requests: LeaderRequests,
         store: Store,
         local: LocalCollections,
         limits: LimitsConfig,
         instruments: CoordinatorInstruments,
     ) -> None:
         self._buckets = strong.buckets
-        self._records = records
+        self._leader_requests = leader_requests
         self._store = store
         self._local = local
         self._limits = limits
@@ -123,18 +124,25 @@ class StrongReplication(Feature):
         return self._buckets[bucket.name].hard_state.partition_of(digest_in_bucket(bucket, key))
 
     def update_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """Group the keys that one command can use atomically. Only a partition always has one leader."""
+        return self._partition_of(bucket, key)
+
+    def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """Group the keys that one commit always changes atomically, however the terms are formed."""
         return self._partition_of(bucket, key)
 
     def is_one_commit_group(self, bucket: Bucket) -> bool:
         return False
 
-    def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        return self._partition_of(bucket, key)
-
     def subcommand_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        """Return the partition's route, or the partition itself while it has no leader."""
+        """Group the keys that go to one term or node, so that a command such as ``DEL`` sends them together.
+
+        A partition without a leader is a group of its own.
+        """
         partition = self._partition_of(bucket, key)
         route = self._buckets[bucket.name].routes()[partition]
+        # ``commands/execution/ordering.py`` compares groups with the nodes of forwarded commands. The tuple
+        # keeps a command that runs here apart from one that is forwarded to the same leader.
         return partition if route is None else (route,)
 
     def is_one_subcommand_group(self, bucket: Bucket) -> bool:
@@ -155,16 +163,15 @@ class StrongReplication(Feature):
     # Running transactions.
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
-        prepare, limits = partial(self._prepare, self._buckets[bucket.name], options), self._limits
         return Transaction(
             self._store,
             self._local,
             bucket,
             copies,
-            False,
-            prepare,
-            limits.set_bytes_max,
-            limits.siblings_max,
+            needs_quorum=False,
+            prepare=partial(self._prepare, self._buckets[bucket.name], options),
+            set_bytes_max=self._limits.set_bytes_max,
+            siblings_max=self._limits.siblings_max,
         )
 
     def _prepare(
@@ -186,20 +193,20 @@ class StrongReplication(Feature):
         else:
             partition = strong_bucket.hard_state.partition_of(record.digest)
             route = strong_bucket.routes()[partition]
-            is_away = isinstance(options, HomePartitionOptions) and options.partition != partition
+            is_outside_home = isinstance(options, HomePartitionOptions) and options.partition != partition
             is_copied = record.digest in transaction.copies.confirmed_records
-            record.dot_source = (
-                route if isinstance(route, Term) and not (is_away or is_copied) else READ_ONLY_COPY
-            )
-            record.is_foreign = record.dot_source is READ_ONLY_COPY and (
-                is_copied or not _allows_stale_read(strong_bucket, partition, options)
-            )
+            if isinstance(route, Term) and not is_outside_home and not is_copied:
+                record.dot_source = route
+                record.is_foreign = False
+            else:
+                record.dot_source = READ_ONLY_COPY
+                record.is_foreign = is_copied or not _allows_stale_read(strong_bucket, partition, options)
         if record.is_foreign:
             _make_copy(transaction, record)
             return
-        term = record.dot_source if isinstance(record.dot_source, Term) else None
+        term = _term_of(record)
         if not record.readable:
-            self._records.mark_unverified(term, record.bucket, record.digest)
+            self._leader_requests.mark_unverified(term, record.bucket, record.digest)
         elif term and expiry.has_expired(term, record.name, record.stored, record.now_ms):
             # Delete the key through the term before a command sees it as missing. If it were only hidden, a
             # next leader with a slower clock would show it again.
@@ -209,15 +216,13 @@ class StrongReplication(Feature):
 
     def watch_mark(self, record: Record) -> str:
         """Return the WATCH token of a key. Only a leader has marks, so a copy gives a constant."""
-        return repr(
-            self._local.marks.of(record.digest, record.dot_source)
-            if isinstance(record.dot_source, Term)
-            else 0
-        )
+        term = _term_of(record)
+        return repr(0 if term is None else self._local.marks.of(record.digest, term))
 
     async def remote_watch_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
-        request = Mark(bucket.name, self._partition_of(bucket, key), 0, key)
-        return repr((await self._records.ask(request, self._records.deadline_ns(options))).number)
+        request = Mark(bucket.name, self._partition_of(bucket, key), timeout_ms=0, key=key)
+        reply = await self._leader_requests.ask(request, self._leader_requests.deadline_ns(options))
+        return repr(reply.mark)
 
     # Copies of foreign records.
 
@@ -260,7 +265,9 @@ class StrongReplication(Feature):
                         for part in transaction.unconfirmed_collections.items()
                     ),
                 )
-            except Exception as error:  # noqa: BLE001  The commands get the error.
+            except Exception as error:  # noqa: BLE001
+                # An unexpected error belongs to no single record. Like a passed deadline, it fails each
+                # command that still lacks a copy.
                 copies.deadline_error = Unavailable(
                     "cannot use the records fetched from another partition's leader: "
                     f"{error!r}; nothing was read"
@@ -278,49 +285,44 @@ class StrongReplication(Feature):
         addresses: list[tuple[bytes, ...]] = [
             (record.key, record.element) if record.element else (record.key,) for record in records
         ]
+        request = ReadSets(next(iter(records)).bucket, partition, timeout_ms=0, addresses=addresses)
         try:
             async with self._request_slots:
-                reply = await self._records.ask(
-                    ReadSets(next(iter(records)).bucket, partition, 0, addresses), deadline_ns
-                )
+                reply = await self._leader_requests.ask(request, deadline_ns)
         except SadikError as failure:
             copies.failed.update({record.digest: failure for record in records})
             return
         for record, (_, _, stored), exists in zip(records, reply.items, reply.exist, strict=True):
             copies.confirmed_records.add(record.digest)
             copies.sets[record.digest] = stored
-            copies.leader_metadata[record.digest] = reply.number, exists
+            copies.leader_metadata[record.digest] = reply.wall_ms, exists
 
     async def _copy_collection(
         self, copies: RemoteCopies, reference: CollectionRef, key_record: Record, deadline_ns: int
     ) -> None:
         """Fetch a whole collection from its leader into ``copies``, or record the error there.
 
-        A collection that this node leads is listed only if it has an unreadable record, and then fails.
+        A collection that this node leads needs no copy. It is among the ``unconfirmed_collections`` only if
+        it has an unreadable record, and then fails.
         """
-        strong_bucket = self._buckets[key_record.bucket]
+        _, kind, _ = reference
+        partition = self._buckets[key_record.bucket].hard_state.partition_of(key_record.digest)
         try:
             if not key_record.is_foreign:
-                self._records.mark_unverified(
-                    key_record.dot_source if isinstance(key_record.dot_source, Term) else None,
-                    key_record.bucket,
-                    key_record.digest,
+                self._leader_requests.mark_unverified(
+                    _term_of(key_record), key_record.bucket, key_record.digest
                 )
                 raise CorruptRecord("a record of this collection cannot be read")
             request = ReadCollection(
-                key_record.bucket,
-                strong_bucket.hard_state.partition_of(key_record.digest),
-                0,
-                key_record.key,
-                reference[1],
+                key_record.bucket, partition, timeout_ms=0, key=key_record.key, kind=kind
             )
             async with self._request_slots:
-                reply = await self._records.ask(request, deadline_ns)
+                reply = await self._leader_requests.ask(request, deadline_ns)
         except SadikError as failure:
             copies.failed[reference] = failure
             return
         collection = copies.collections[key_record.digest] = kernel.CollectionIndex(
-            key_record.name, reference[1], reply.number, amounts.add_up, self._store.buckets.hasher
+            key_record.name, kind, reply.cleared_at, amounts.add_up, self._store.buckets.hasher
         )
         collection.is_whole = True
         copies.confirmed_collections.add(reference)
@@ -351,28 +353,39 @@ class StrongReplication(Feature):
                     Misrouted("this node is not the leader of the key's partition; nothing was done"),
                 )
             changes.setdefault(record.dot_source, []).append(record)
-        outcome = CommitOutcome({}, {})
-        for number, (term, records) in enumerate(changes.items()):
+        outcome = CommitOutcome(of_writes={}, of_reads={})
+        has_stored = False
+        for term, records in changes.items():
             try:
                 if not term.is_open:
                     raise Misrouted(LEADER_CHANGED)
-                expiry.write_records(term, records)
+                entries.write_records(term, records)
+                has_stored = True
             except (LimitReached, Misrouted, StorageError) as error:
-                if not number:
+                if not has_stored:
                     return by_key(records, error)
-                failure = StorageError(str(error).removesuffix("; nothing was done"), maybe_applied=True)
-                outcome.of_writes.update(by_key(records, failure))
-                outcome.of_reads.update(by_key(records, StorageError(f"{failure}; nothing was read")))
-        seen: dict[Term, list[Record]] = {}
+                _note_partial_commit(outcome, records, error)
         # Reads need a round too, because this node may have been deposed, or have read unconfirmed writes.
         # Only a transaction that has R=1 and writes nothing accepts that.
-        for record in transaction.used if changes or options.r != 1 else ():
-            if isinstance(record.dot_source, Term):
-                seen.setdefault(record.dot_source, []).append(record)
-        # The extra count is for the last call below, which completes a commit that has no term to wait for.
-        outstanding, began_ns = len(seen) + 1, self._now_ns()
+        needs_majority = bool(changes) or options.r != 1
+        used = _used_by_term(transaction) if needs_majority else {}
+        self._confirm_terms(used, changes, deadline_ns, outcome, done)
+        return None
 
-        def count(records: list[Record], writes: int, error: Unavailable | None) -> None:
+    def _confirm_terms(
+        self,
+        used: dict[Term, list[Record]],
+        changes: dict[Term, list[Record]],
+        deadline_ns: int,
+        outcome: CommitOutcome,
+        done: Callable[[CommitOutcome], None],
+    ) -> None:
+        """Call ``done`` once each used term has its majority, or has added its error to ``outcome``."""
+        # The extra count is for the last call below, which completes a commit that has no term to wait for.
+        outstanding = len(used) + 1
+        began_ns = self._now_ns()
+
+        def on_confirmed(records: list[Record], writes: int, error: Unavailable | None) -> None:
             nonlocal outstanding
             if records:
                 took_ns = self._now_ns() - began_ns
@@ -384,15 +397,45 @@ class StrongReplication(Feature):
             if not outstanding:
                 done(outcome)
 
-        for term, records in seen.items():
+        for term, records in used.items():
             written = changes.get(term, [])
+            # For the metrics, each use of a key is one read or one write, however many elements it changes.
+            writes = min(len(written), len(records))
             term.confirm(
-                partial(count, records, min(len(written), len(records))),
+                partial(on_confirmed, records, writes),
                 deadline_ns,
                 partial(_partitions_of, term, records, written),
             )
-        count([], 0, None)
-        return None
+        on_confirmed(records=[], writes=0, error=None)
+
+
+def _term_of(record: Record) -> Term | None:
+    """Return the term in which this node leads a record; None for a read-only copy."""
+    return record.dot_source if isinstance(record.dot_source, Term) else None
+
+
+def _used_by_term(transaction: Transaction) -> dict[Term, list[Record]]:
+    """Group the keys that a transaction has read or written as their leader.
+
+    Durability depends on this including each term with a change. It does, because ``Transaction.key`` adds
+    every key to ``used``, and an element is opened only through its key, whose term it shares.
+    """
+    used: dict[Term, list[Record]] = {}
+    for record in transaction.used:
+        if isinstance(record.dot_source, Term):
+            used.setdefault(record.dot_source, []).append(record)
+    return used
+
+
+def _note_partial_commit(outcome: CommitOutcome, records: list[Record], error: SadikError) -> None:
+    """Fail the keys of a term that has rejected its entry after another term has stored one.
+
+    A command may have written in both terms. So the error must not say that nothing was done, neither by its
+    text nor by its class: a ``Misrouted`` would be retried, and apply the stored part twice.
+    """
+    failure = StorageError(str(error).removesuffix("; nothing was done"), maybe_applied=True)
+    outcome.of_writes.update(by_key(records, failure))
+    outcome.of_reads.update(by_key(records, StorageError(f"{failure}; nothing was read")))
 
 
 def _partitions_of(term: Term, *records: list[Record]) -> list[int]:
@@ -400,7 +443,7 @@ def _partitions_of(term: Term, *records: list[Record]) -> list[int]:
 
 
 def _allows_stale_read(strong_bucket: StrongBucket, partition: int, options: RequestOptions) -> bool:
-    """Whether a request may read this replica's possibly stale copy without asking the leader."""
+    """Return True if a request may read this replica's possibly stale copy without asking the leader."""
     return (
         options.r == 1
         and strong_bucket.me in strong_bucket.assigned[partition]

@@ -11,10 +11,20 @@ from typing import Literal, NamedTuple
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import SalvagedPartitions as SalvagedPartitions
+from sadik.features.consistent.partition_routes import Role
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import CONDITIONS, INTACT, NO_POSITION, Ballot, Position, Voter, Voters
+from sadik.features.consistent.voting import (
+    CONDITIONS,
+    INTACT,
+    NO_POSITION,
+    Ballot,
+    Position,
+    Voter,
+    Voters,
+    is_voter,
+)
 
-Role = Literal["owner", "follower", "candidate", "none"]
+RoleName = Literal["owner", "follower", "candidate", "none"]
 
 
 class ReplicaState(NamedTuple):
@@ -27,7 +37,7 @@ class ReplicaState(NamedTuple):
         is_voter: The replica's position lists it as a voter, in its current incarnation.
     """
 
-    role: Role
+    role: RoleName
     promised: Ballot
     position: Position
     condition: str
@@ -67,9 +77,8 @@ class RoleSummary(NamedTuple):
 def state_of(bucket: StrongBucket, partition: int) -> ReplicaState:
     """Return this node's state of one partition."""
     hard_state, role = bucket.hard_state, bucket.roles[partition]
-    name: Role = "none" if role is None else "follower" if isinstance(role, Following) else "candidate"
     return ReplicaState(
-        "owner" if isinstance(role, Term) and role.is_open else name,
+        _role_name(role),
         hard_state.promised[partition],
         hard_state.cursors[partition].position,
         CONDITIONS[hard_state.conditions[partition]],
@@ -77,16 +86,24 @@ def state_of(bucket: StrongBucket, partition: int) -> ReplicaState:
     )
 
 
+def _role_name(role: Role) -> RoleName:
+    if isinstance(role, Term) and role.is_open:
+        return "owner"
+    if isinstance(role, Following):
+        return "follower"
+    return "none" if role is None else "candidate"
+
+
 def _is_voter(bucket: StrongBucket, partition: int) -> bool:
     me = Voter(bucket.me, bucket.hard_state.incarnation)
-    return any(me in voters for voters in bucket.hard_state.cursors[partition].voters)
+    return is_voter(me, bucket.hard_state.cursors[partition].voters)
 
 
 def leadership_of(states: Mapping[str, ReplicaState]) -> PartitionLeadership:
     """Derive a partition's leadership from the states of the replicas that have replied."""
     ballot, _, voters = max((state.position for state in states.values()), default=NO_POSITION)
-    if (own := states.get(ballot.node)) is not None:
-        has_leader = own.role == "owner"
+    if (leader_state := states.get(ballot.node)) is not None:
+        has_leader = leader_state.role == "owner"
     else:
         # Trust the followers, because this node may be the only one that cannot reach the leader.
         has_leader = any(state.role == "follower" and state.promised == ballot for state in states.values())
@@ -95,7 +112,7 @@ def leadership_of(states: Mapping[str, ReplicaState]) -> PartitionLeadership:
 
 def summarize_roles(bucket: StrongBucket) -> RoleSummary:
     """Summarize this node's roles in a bucket. Cost: 0.4 ms for 1024 partitions."""
-    served = owned = leaderless = behind = 0
+    served = owned = ownerless = behind = 0
     conditions = bucket.hard_state.conditions
     # The routes for forwarded requests have only the leaders that this node is or follows.
     for partition, (known, guessed) in enumerate(
@@ -107,10 +124,10 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
         served |= is_served << partition
         owned += isinstance(known, Term)
         if is_assigned:
-            leaderless += not is_served
+            ownerless += not is_served
             behind += known is None or conditions[partition] != INTACT or not _is_voter(bucket, partition)
     bits = served.to_bytes(-(-len(conditions) // 8), "little")
-    return RoleSummary(bucket.name, bits, owned, leaderless, behind)
+    return RoleSummary(bucket.name, bits, owned, ownerless, behind)
 
 
 def losses_of(buckets: Iterable[StrongBucket]) -> list[SalvagedPartitions]:
@@ -130,19 +147,20 @@ def without_majority(summaries: Iterable[RoleSummary], partitions: int) -> dict[
 
 
 def unready_partition(bucket: StrongBucket) -> int | None:
-    """Return a partition in which this node should be a voter with an intact copy but is not, or None.
+    """Return a partition that is assigned to this node, but still depends on its old replicas; or None.
 
-    Rebalancing waits for such a partition. Its membership change is not finished, so it still depends on the
-    old replicas.
+    Rebalancing waits until this node has an intact copy, and the leader and the voters are assigned replicas.
     """
     for partition, assigned in enumerate(bucket.assigned):
-        voters = bucket.hard_state.cursors[partition].voters
+        if bucket.me not in assigned:
+            continue
+        voter_sets = bucket.hard_state.cursors[partition].voters
+        # There are two sets of voters during a membership change.
+        has_final_voters = len(voter_sets) == 1 and {voter.node for voter in voter_sets[0]} == {*assigned}
         # Requests cannot reach a leader that has left the layout.
-        if bucket.me in assigned and (
-            bucket.leader_in_role(bucket.roles[partition]) not in assigned
-            or len(voters) != 1
-            or {voter.node for voter in voters[0]} != {*assigned}
-            or bucket.hard_state.conditions[partition] != INTACT
+        has_assigned_leader = bucket.leader_in_role(bucket.roles[partition]) in assigned
+        if not (
+            has_final_voters and has_assigned_leader and bucket.hard_state.conditions[partition] == INTACT
         ):
             return partition
     return None

@@ -1,6 +1,9 @@
 """The errors of client requests that a strongly consistent partition cannot serve.
 
 A ``Misrouted`` error means that nothing was done, so the request may be retried, possibly at a new leader.
+A flush or a restore also raises it when it is partly done, because it is safe to repeat. ``LeaderRequests``
+keeps that outcome from clients.
+
 The last clause of each message, after a semicolon, tells the outcome. Other modules split messages there.
 """
 
@@ -23,7 +26,7 @@ def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMisse
     # A voter knows whose votes an election needs. Any other node may know outdated voters, or none, and goes
     # by the layout.
     is_voter = (
-        bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] > INCOMPLETE
+        bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] != INCOMPLETE
     )
     sets = (
         [[voter.node for voter in voter_set] for voter_set in cursor.voters]
@@ -32,8 +35,8 @@ def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMisse
     )
     for nodes in sets:
         # A sole replica that is shutting down has no successor, so requests must not wait for one.
-        is_last = bucket.has_resigned and len(sets) == 1 and list(nodes) == [bucket.me]
-        down = [node for node in nodes if is_last or not bucket.is_up(node)]
+        is_sole_and_resigned = bucket.has_resigned and len(sets) == 1 and list(nodes) == [bucket.me]
+        down = [node for node in nodes if is_sole_and_resigned or not bucket.is_up(node)]
         needed = len(nodes) // 2 + 1
         if len(nodes) - len(down) < needed:
             return QuorumMissed(

@@ -2,7 +2,8 @@
 
 ``leader_requests.py`` calls ``restore`` for each ``Restore`` request. An existing key is left unchanged.
 Timestamps cannot tell which value is newer, because those of a strongly consistent bucket may be ahead of any
-clock. The restored records keep their timestamps, and the term continues above them.
+clock. The restored records keep their timestamps, and the term continues above them. They are written
+as *entries*, the atomic writes that a leader replicates (``term.py``).
 
 A large collection arrives as a sequence of *pieces*. Each piece includes the key's record, which is marked as
 unfinished in all pieces but the last. Only an unfinished collection accepts further elements. A restore can
@@ -20,12 +21,16 @@ from sadik.features.consistent.request_errors import LEADER_CHANGED
 from sadik.features.consistent.term import Term
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes, key_name_of
+from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes, key_name_of, key_of
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
 
 _UNFINISHED: Final = 2
-"""The actor whose vector clock entry marks a collection as unfinished. It survives client writes."""
+"""The actor whose vector clock entry marks a collection as unfinished. It survives client writes.
+
+Nodes have random 64-bit actor ids, so small numbers are free for such uses. The only other actor in a
+strongly consistent bucket is ``STRONG_ACTOR``, which is 1.
+"""
 _TIMESTAMP_MAX: Final = 1 << 63
 """The upper bound of a restored timestamp, which leaves headroom for those of later writes."""
 _ENTRY_RECORDS: Final = 128
@@ -41,14 +46,24 @@ class Piece(NamedTuple):
     elements: list[Item]
 
     @property
+    def key_name(self) -> bytes:
+        _, name, _ = self.key
+        return name
+
+    @property
+    def key_set(self) -> bytes:
+        _, _, stored = self.key
+        return stored
+
+    @property
     def records(self) -> list[Item]:
         return [self.key, *self.elements]
 
 
 def marked(stored: bytes, *, is_unfinished: bool) -> bytes:
     """Return the version set of a collection's key with the unfinished mark set or cleared."""
-    entries, values = versions.decode(stored)
-    others = [entry for entry in entries if entry[0] != _UNFINISHED]
+    clock, values = versions.decode(stored)
+    others = [(actor, timestamp) for actor, timestamp in clock if actor != _UNFINISHED]
     return versions.encode(sorted([*others, (_UNFINISHED, 1)]) if is_unfinished else others, values)
 
 
@@ -66,12 +81,13 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     seen: set[bytes] = set()
     for item in items:
         digest, name, stored = item
-        if reason := "a record appears twice" if digest in seen else _rejection_reason(name, stored):
+        reason = "a record appears twice" if digest in seen else _rejection_reason(name, stored)
+        if reason:
             raise InvalidRequest(f"invalid packet for a strongly consistent bucket: {reason}")
         seen.add(digest)
         if key_bytes(name) == len(name):
             pieces.append(Piece(item, []))
-        elif pieces and pieces[-1].key[1] == key_name_of(name):
+        elif pieces and pieces[-1].key_name == key_name_of(name):
             pieces[-1].elements.append(item)
         else:
             raise InvalidRequest(
@@ -105,24 +121,24 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
         Misrouted: The term has ended. The same pieces can be sent to the next leader.
         StorageError: The engine rejected a write.
     """
-    # In a record's name, the key follows the bucket's prefix and two bytes of length.
-    start = len(term.hard_state.bucket.prefix) + 2
     buffered: list[Item] = []
     kept = 0
     for number, piece in enumerate(pieces, 1):
-        key = piece.key[1][start:]
-        # A flush yields to clients, so the key is read again after each one.
-        while _remove_hidden_records(term, record := read(key), piece):
-            await _flush(term, buffered)
+        key = key_of(piece.key_name)
+        record = read(key)
+        while _remove_hidden_records(term, record, piece):
+            await _write_and_yield(term, buffered)
+            # A client may have written the key meanwhile.
+            record = read(key)
         if _continues_collection(record, piece):
             buffered += _missing_records(term, record, piece)
         elif not record.exists:
             buffered += piece.records
-        elif not _is_unfinished(piece.key[2]):
+        elif not _is_unfinished(piece.key_set) and _differs(term, record, piece):
             # The key exists, and stays. Only its last piece is compared, so that it counts once.
-            kept += record.stored != piece.key[2] or any(_differing(term, piece))
+            kept += 1
         if len(buffered) >= _ENTRY_RECORDS or not number % _ENTRY_RECORDS:
-            await _flush(term, buffered)
+            await _write_and_yield(term, buffered)
     _write(term, buffered)
     return kept
 
@@ -135,7 +151,7 @@ def _write(term: Term, items: Sequence[Item]) -> None:
         term.write(term.hard_state.batch_of(packet), packet, timestamp=timestamp)
 
 
-async def _flush(term: Term, buffered: list[Item]) -> None:
+async def _write_and_yield(term: Term, buffered: list[Item]) -> None:
     """Write the buffered records before another request can change their keys, and then yield."""
     _write(term, buffered)
     buffered.clear()
@@ -145,11 +161,11 @@ async def _flush(term: Term, buffered: list[Item]) -> None:
 
 
 def _continues_collection(record: Record, piece: Piece) -> bool:
-    """Whether the key holds the collection of a piece, and earlier pieces have left it unfinished."""
+    """Return True if the key holds the collection of a piece, and earlier pieces have left it unfinished."""
     return (
         bool(record.kind)
         and _is_unfinished(record.stored)
-        and _creation(record.stored) == _creation(piece.key[2])
+        and _creation(record.stored) == _creation(piece.key_set)
     )
 
 
@@ -162,17 +178,20 @@ def _creation(stored: bytes) -> set[bytes]:
 def _missing_records(term: Term, record: Record, piece: Piece) -> list[Item]:
     """Return the records that a piece adds to its unfinished collection."""
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
-    # An element that is already stored stays, because a client may have written it between two pieces.
+    # An element that is already stored stays, because a client may have written it between two pieces. That
+    # includes an unreadable one (None), which is repaired from another replica like any unreadable record.
     items = [item for item, stored in zip(piece.elements, local_sets, strict=True) if stored == b""]
-    if not _is_unfinished(piece.key[2]):
+    if not _is_unfinished(piece.key_set):
         items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
     return items
 
 
-def _differing(term: Term, piece: Piece) -> Iterable[bool]:
-    """Yield for each element of a piece whether the leader stores another version set."""
+def _differs(term: Term, record: Record, piece: Piece) -> bool:
+    """Return True if the leader stores another version set for a piece's key, or for one of its elements."""
+    if record.stored != piece.key_set:
+        return True
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
-    return (stored != item[2] for item, stored in zip(piece.elements, local_sets, strict=True))
+    return local_sets != [stored for _, _, stored in piece.elements]
 
 
 def _remove_hidden_records(term: Term, record: Record, piece: Piece) -> bool:
@@ -188,9 +207,9 @@ def _remove_hidden_records(term: Term, record: Record, piece: Piece) -> bool:
     gone: list[bytes] = []
     while not gone and (page := engine.scan(after, last, _PAGE_RECORDS, _PAGE_BYTES, space)):
         # Another key may share this digest range, so check the names. An unreadable record may have none.
-        gone = [entry.digest for entry in page if entry.value is None or entry.name.startswith(record.name)]
+        gone = [found.digest for found in page if found.value is None or found.name.startswith(record.name)]
         after = page[-1].digest
     if not gone and not record.stored:
         return False
-    term.write(None, b"", gone or [record.digest])
+    term.write(batch=None, packet=b"", removed=gone or [record.digest])
     return True

@@ -2,7 +2,7 @@
 
 It opens and closes a ``StrongBucket`` as bucket properties change, and passes on the node's events and
 messages. It also limits concurrent elections, and gives the replicas a new incarnation (``voting.Voter``)
-when the disk may have lost data. ``voting.py`` describes the protocol and defines its terms.
+when the disk may have lost data. ``voting.py`` describes the protocol and its vocabulary.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from sadik.errors import StorageError, Unavailable
 from sadik.features.consistent import expiry
 from sadik.features.consistent.bucket import ElectionCounts, StrongBucket
 from sadik.features.consistent.election import Answers, poll_replicas
-from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.hard_state import HardState, is_hard_state
 from sadik.features.consistent.messages import Compare, Join, Message, NoLeader, Poll
 from sadik.features.consistent.report import unready_partition
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
@@ -48,7 +48,7 @@ class StrongService(Feature):
 
     Args:
         on_routes_changed: Called when a partition may have another leader.
-        has_lost: The operator has declared that the disk may lack data.
+        has_lost_data: The operator has declared that the disk may lack data.
         always_syncs: See ``HardState``.
 
     Raises:
@@ -69,7 +69,7 @@ class StrongService(Feature):
         on_routes_changed: Callable[[], None],
         entropy: Entropy,
         timeout_ms: int,
-        has_lost: bool,
+        has_lost_data: bool,
         always_syncs: bool,
     ) -> None:
         self.buckets: dict[bytes, StrongBucket] = {}
@@ -83,17 +83,19 @@ class StrongService(Feature):
         self._view = members.view
         self._entropy = entropy
         self._timeout_ms = timeout_ms
-        self._sessions = ReplicaSessions(peers, self._on_new)
+        self._sessions = ReplicaSessions(peers, self._on_new_session)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
         self._degraded: Collection[NodeId] = frozenset()
         self._memory, self._is_full = store.memory, False
-        self._is_running = self._is_tick_due = False
+        # The first tick sets this, and ``close`` resets it. Only in between does the node take part.
+        self._is_running = False
+        self._is_tick_due = False
         self._was_unverified = store.engine.in_doubt
         for name in store.buckets.names():
             self.on_bucket(name)
-        if has_lost or self._was_unverified:
+        if has_lost_data or self._was_unverified:
             self._renew_incarnations()
-        if has_lost and self.buckets:
+        if has_lost_data and self.buckets:
             # The operator gives the option only once, so the new incarnations must survive a power cut.
             for bucket in self.buckets.values():
                 bucket.hard_state.save()
@@ -156,8 +158,8 @@ class StrongService(Feature):
 
     def _remove_hard_state(self, space: int) -> None:
         """Delete the system values of one storage space (``hard_state.py``)."""
-        engine, hard_state = self._store.engine, b"exact:%d" % space
-        names = [name for name, _ in engine.system_items() if (name + b":").startswith(hard_state + b":")]
+        engine = self._store.engine
+        names = [name for name, _ in engine.system_items() if is_hard_state(name, space)]
         with suppress(StorageError):
             for name in names:
                 engine.system_put(name, b"")
@@ -174,7 +176,7 @@ class StrongService(Feature):
         self._degraded = degraded
         for bucket in self.buckets.values():
             bucket.degraded = degraded
-            bucket.on_suspected(suspected)
+            bucket.on_unresponsive(suspected)
             bucket.on_cluster_change()
         if self.buckets:
             self._tick_soon()
@@ -199,7 +201,10 @@ class StrongService(Feature):
                 bucket.report_memory()
         if self._sessions.unsent:
             self._sessions.on_tick()
-        if self.buckets and not self._is_unverified():
+        if not self.buckets:
+            return
+        self._record_data_loss()
+        if not self._store.engine.in_doubt:
             for bucket in [due for due in self.buckets.values() if due.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
@@ -209,7 +214,7 @@ class StrongService(Feature):
             bucket.on_link(node)
 
     def _may_elect(self) -> bool:
-        """Whether another election may begin. Those in their long state transfer do not count."""
+        """Return True if another election may begin. Those in their long state transfer do not count."""
         voting = [
             election
             for bucket in self.buckets.values()
@@ -228,8 +233,8 @@ class StrongService(Feature):
         return any(bucket.terms for bucket in self.buckets.values())
 
     @property
-    def has_other_leaders(self) -> bool:
-        return all(bucket.has_leaders() for bucket in self.buckets.values())
+    def has_handed_over(self) -> bool:
+        return all(bucket.has_handed_over() for bucket in self.buckets.values())
 
     async def close(self) -> None:
         self._is_running = False
@@ -266,15 +271,17 @@ class StrongService(Feature):
         hard_state, view = self._hard_state_of(staged), self._view
         hard_state.incarnation, ballot = incarnation, Ballot(0, NodeId(""), incarnation)
         groups: dict[frozenset[int], list[int]] = {}
+        # ``targets`` needs the bucket's name only while its N changes. A conversion runs in a settled layout.
         for partition, replicas in enumerate(view.targets(staged.properties.n).primaries.tolist()):
             if view.me in replicas:
                 groups.setdefault(frozenset(replicas), []).append(partition)
         for numbers, partitions in groups.items():
             voters = tuple(sorted(Voter(view.nodes[number], incarnation) for number in numbers))
             hard_state.promise(partitions, ballot)
-            hard_state.mark_intact(
-                partitions, hard_state.new_cursor(Position(ballot, timestamp, (voters,)), partitions[0])
+            cursor = hard_state.new_cursor(
+                Position(ballot, timestamp, (voters,)), first_partition=partitions[0]
             )
+            hard_state.mark_intact(partitions, cursor)
         hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))
         hard_state.save()
 
@@ -283,14 +290,14 @@ class StrongService(Feature):
         bucket, me = self.buckets[name], self._me
         answers: Answers = {partition: {} for partition in partitions}
         others = {node for partition in partitions for node in bucket.assigned[partition]} - {me}
-        await poll_replicas(bucket, answers, dict.fromkeys(others, partitions), None, lambda: False)
+        await poll_replicas(bucket, answers, dict.fromkeys(others, partitions))
 
         def is_current() -> bool:
             copies = zip(partitions, bucket.copies_of(partitions), strict=True)
             # This replica would qualify as the source of an election, so a majority is not ahead of it.
             return all(source_of(answers[partition] | {me: own}, me) == me for partition, own in copies)
 
-        return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
+        return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(round_trips=2))
 
     def is_intact(self, name: bytes, partitions: Sequence[int]) -> bool:
         return all(self.buckets[name].hard_state.conditions[partition] == INTACT for partition in partitions)
@@ -313,8 +320,8 @@ class StrongService(Feature):
         for bucket in self.buckets.values():
             bucket.hard_state.save()
 
-    def _is_unverified(self) -> bool:
-        """Whether the engine may have lost any record. If so, renew and persist the incarnations.
+    def _record_data_loss(self) -> None:
+        """Renew and persist the incarnations if the engine is ``in_doubt``, and so may have lost any record.
 
         The node takes no part in the protocol until the engine has accepted the loss. Under its old
         incarnation, it could form a majority with a lagging replica, and drop a confirmed write.
@@ -328,7 +335,6 @@ class StrongService(Feature):
                 with suppress(StorageError):
                     bucket.hard_state.save()
         self._was_unverified = in_doubt
-        return in_doubt
 
     def _renew_incarnations(self) -> None:
         """Make this node a new voter in all buckets, including the staged copies of conversions."""
@@ -341,11 +347,14 @@ class StrongService(Feature):
                 with suppress(StorageError):
                     hard_state.save()
 
-    def _on_new(self, session: ReplicaSession, message: Message) -> None:
+    def _on_new_session(self, session: ReplicaSession, message: Message) -> None:
         """Pass the first message of a session to its bucket. Raises ``Unavailable`` to reject it."""
         if not isinstance(message, Poll | Join | Compare | NoLeader):
             session.end("the session has ended")
-        elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
-            raise Unavailable(f"node {self._me} is not currently serving this strongly consistent bucket")
-        else:
-            self.buckets[message.bucket].on_new(session, message)
+            return
+        if message.bucket in self.buckets and self._is_running:
+            self._record_data_loss()
+            if not self._store.engine.in_doubt:
+                self.buckets[message.bucket].on_new_session(session, message)
+                return
+        raise Unavailable(f"node {self._me} is not currently serving this strongly consistent bucket")

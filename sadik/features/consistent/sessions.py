@@ -2,7 +2,10 @@
 
 A *session* is the exchange of messages with one node under one request id (``messages.py``). Either side
 closes it with ``End``. If the link breaks, or a message cannot be decoded or handled, the handler gets a
-locally generated ``End``.
+locally generated ``End``. A handler may raise a ``SadikError`` to end its session, but never for an ``End``.
+
+A session is identified by the other node and the request id, whichever side began it. The ids of two nodes do
+not collide in practice, because each counts up from a random 63-bit number (``Peers.next_request``).
 """
 
 from __future__ import annotations
@@ -44,13 +47,17 @@ class ReplicaSession:
         self._sessions.open[self.node, self.number] = handler
         return self
 
-    def forget(self) -> None:
+    def stop_listening(self) -> None:
         """Stop receiving the messages of this session."""
         self._sessions.open.pop((self.node, self.number), None)
 
     def end(self, reason: str, *, is_outbid: bool = False) -> None:
-        """Stop receiving, and send ``End``. If the link's queue is full, it is retried on each tick."""
-        self.forget()
+        """Stop receiving, and send ``End``. If the link's queue is full, it is retried on each tick.
+
+        Args:
+            is_outbid: This replica has promised a higher ballot, so the leader need not invite it again.
+        """
+        self.stop_listening()
         if not self.send(end := End(reason, is_outbid)) and self._sessions.peers.is_up(self.node):
             self._sessions.unsent.append((self, end))
 
@@ -59,18 +66,18 @@ class ReplicaSessions:
     """All sessions of one node.
 
     Args:
-        on_new: Gets the first message of a session that another node begins.
+        on_new_session: Gets the first message of a session that another node begins.
 
     Attributes:
         unsent: The ``End`` messages that a full link queue has rejected. They are retried, because a follower
             would otherwise wait forever.
     """
 
-    def __init__(self, peers: Peers, on_new: Callable[[ReplicaSession, Message], None]) -> None:
+    def __init__(self, peers: Peers, on_new_session: Callable[[ReplicaSession, Message], None]) -> None:
         self.peers = peers
         self.open: dict[tuple[NodeId, int], Handler] = {}
         self.unsent: list[tuple[ReplicaSession, End]] = []
-        self._on_new = on_new
+        self._on_new_session = on_new_session
         peers.on_batch(Kind.EXACT, self._on_messages)
         peers.watch(lambda identity: None, self._on_link_down)
 
@@ -93,7 +100,7 @@ class ReplicaSessions:
                     handler(message)
                 # An ``End`` of an unknown session is ignored. Rejecting it would send ``End`` back and forth.
                 elif not isinstance(message, End):
-                    self._on_new(ReplicaSession(self, node, frame.request), message)
+                    self._on_new_session(ReplicaSession(self, node, frame.request), message)
             except (SadikError, *DECODE_ERRORS) as error:
                 log.debug(
                     "closed a replication session of a strongly consistent bucket with node %s: %s",

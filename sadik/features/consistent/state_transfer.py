@@ -8,8 +8,8 @@ The receiver buffers a partition's differences and stores them in one atomic wri
 therefore stays intact at its old position if the source dies during the transfer. Only a partition with large
 differences is temporarily ``MIXED`` (``voting.py``).
 
-A leader keeps writing while a follower copies. Its entries and pages arrive in the order in which it produced
-them, so a page reflects all entries before it.
+A leader keeps writing while a follower copies. Its replicated writes, called *entries*, and its pages arrive
+in the order in which it produced them, so a page reflects all entries before it.
 """
 
 from __future__ import annotations
@@ -27,17 +27,18 @@ from sadik.kernels import packets
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.data.items import EXCHANGE, Item, encode_items
 from sadik.node.ranges import digest_range
-from sadik.storage.engine import DIGEST_BYTES, Entry
+from sadik.storage.engine import DIGEST_BYTES
+from sadik.storage.engine import Entry as StoredRecord
 
 PAGE_RECORDS: Final = 1024
 """The size of a page, counting records and partitions. A page takes a node about two milliseconds."""
 PAGE_BYTES: Final = 1 << 20
 BUFFER_BYTES_MAX: Final = 8 << 20
 """The most bytes of one partition's differences that are buffered until its last page arrives."""
-WAIT_PAGES: Final = 8
-"""Partitions that are ready wait this many pages for those that are still being copied.
+PAGES_BEFORE_SPLIT: Final = 8
+"""After a transfer of this many pages, the copied partitions get their own term instead of waiting longer.
 
-Each further wait is twice as long, so that a long transfer creates few terms.
+Candidates (``election.py``) and leaders (``term.py``) both apply it, and double it for each further split.
 """
 
 _HASHED_RECORD_BYTES: Final = 2 * DIGEST_BYTES
@@ -51,26 +52,28 @@ class UnreadableSource(CorruptRecord):
         self.partition = partition
 
 
-def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tuple[list[Entry], bytes]:
-    """Return the first keys and elements of a digest range, and the digest up to which none is missing."""
-    entries: list[Entry] = []
+def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tuple[list[StoredRecord], bytes]:
+    """Return a page of the keys and elements in a digest range, and the last digest that the page covers."""
+    records: list[StoredRecord] = []
     for space in (hard_state.bucket.space, hard_state.bucket.space | ELEMENTS):
         page = hard_state.store.engine.scan(after, last, count, PAGE_BYTES, space)
         # Keys and elements are in separate spaces. If one has more records, the page of both ends here, or
         # the caller would take the records that were left out for absent.
         if page and hard_state.store.engine.scan(page[-1].digest, last, 1, 1, space):
             last = page[-1].digest
-        entries += page
-    return [entry for entry in entries if entry.digest <= last], last
+        records += page
+    return [record for record in records if record.digest <= last], last
 
 
-def _hash_of(entry: Entry) -> bytes:
+def _hash_of(record: StoredRecord) -> bytes:
     """Return a record's digest and a hash of its bytes.
 
     A version set's fingerprint would not do, because two leaders may use the same timestamp.
     """
     # An unreadable record gets zeros, which match no hash, so the source sends its version.
-    return entry.digest + (bytes(DIGEST_BYTES) if entry.value is None else hashing.digest(entry.value)[:16])
+    return record.digest + (
+        bytes(DIGEST_BYTES) if record.value is None else hashing.digest(record.value)[:16]
+    )
 
 
 def differences(
@@ -83,28 +86,27 @@ def differences(
     """
     result: list[Difference] = []
     records = size = 0
-    for partition, after, last, fingerprints in ranges:
+    for partition, after, last, hashes in ranges:
         remote_hashes = {
-            fingerprints[at : at + _HASHED_RECORD_BYTES]
-            for at in range(0, len(fingerprints), _HASHED_RECORD_BYTES)
+            hashes[at : at + _HASHED_RECORD_BYTES] for at in range(0, len(hashes), _HASHED_RECORD_BYTES)
         }
         page, reached = page_of(hard_state, after, last, PAGE_RECORDS)
-        if not skips_unreadable and any(entry.value is None for entry in page):
+        if not skips_unreadable and any(record.value is None for record in page):
             raise UnreadableSource(partition)
         items = [
-            (entry.digest, entry.name, entry.value)
-            for entry in page
-            if entry.value is not None and _hash_of(entry) not in remote_hashes
+            (record.digest, record.name, record.value)
+            for record in page
+            if record.value is not None and _hash_of(record) not in remote_hashes
         ]
         removed_digests = {hashed[:DIGEST_BYTES] for hashed in remote_hashes} - {
-            entry.digest for entry in page
+            record.digest for record in page
         }
         # Beyond ``reached`` the source has not looked, so a digest there may well exist.
         result.append(
             Difference(reached, items, sorted(digest for digest in removed_digests if digest <= reached))
         )
         records += len(page) + 1
-        size += sum(len(entry.value or b"") for entry in page)
+        size += sum(len(record.value or b"") for record in page)
         if reached < last or records >= PAGE_RECORDS or size >= PAGE_BYTES:
             break
     return result
@@ -117,13 +119,14 @@ class CopyReceiver:
         cursor_of: Returns the position that a partition has once it is copied.
 
     Attributes:
-        uncopied: The partitions that are not copied yet.
+        uncopied: The partitions that are not copied yet, in ascending order. One digest, ``_after``, marks
+            the progress, so any other order would skip records.
     """
 
     def __init__(
         self, hard_state: HardState, partitions: Iterable[int], cursor_of: Callable[[int], TermCursor]
     ) -> None:
-        self.uncopied = deque(partitions)
+        self.uncopied = deque(sorted(partitions))
         self._hard_state = hard_state
         self._cursor_of = cursor_of
         self._asked: list[Range] = []
@@ -149,7 +152,7 @@ class CopyReceiver:
             page, last = page_of(self._hard_state, after, end, PAGE_RECORDS)
             self._asked.append(Range(partition, after, last, b"".join(map(_hash_of, page))))
             records += len(page) + 1
-            size += sum(len(entry.value or b"") for entry in page)
+            size += sum(len(record.value or b"") for record in page)
             if last < end or records >= PAGE_RECORDS or size >= PAGE_BYTES:
                 break
         return self._asked
@@ -186,17 +189,24 @@ class CopyReceiver:
         """
         uncopied, partition_of = set(self.uncopied), self._hard_state.partition_of
         items = _items_of(packet) if packet else []
+
+        def is_buffered(digest: bytes) -> bool:
+            return digest <= self._after and partition_of(digest) in uncopied
+
         self._add_to_buffer(
-            [item for item in items if item[0] <= self._after and partition_of(item[0]) in uncopied],
-            [digest for digest in removed if digest <= self._after and partition_of(digest) in uncopied],
+            [(digest, name, stored) for digest, name, stored in items if is_buffered(digest)],
+            [digest for digest in removed if is_buffered(digest)],
         )
         self._spill()
-        items = [item for item in items if partition_of(item[0]) not in uncopied]
+        items = [
+            (digest, name, stored) for digest, name, stored in items if partition_of(digest) not in uncopied
+        ]
         return _packet_of(items), [digest for digest in removed if partition_of(digest) not in uncopied]
 
     def _add_to_buffer(self, items: Sequence[Item], removed: Sequence[bytes]) -> None:
         """Buffer writes and removals until their partition is complete."""
-        self._buffer |= {item[0]: item for item in items} | dict.fromkeys(removed)
+        self._buffer |= {digest: (digest, name, stored) for digest, name, stored in items}
+        self._buffer |= dict.fromkeys(removed)
         self._buffer_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
 
     def _spill(self) -> None:

@@ -1,6 +1,6 @@
 """The leader's side of replication. A *term* is one ballot over partitions with the same replicas.
 
-``voting.py`` describes the protocol and defines its terms.
+``voting.py`` describes the protocol, and defines ballots, positions and voters.
 
 The leader runs requests on its local records, like a single-node cluster. It stores each write immediately as
 an *entry*, and sends it to its followers in the next ``Round``. Followers are invited with ``Join``, and
@@ -9,12 +9,19 @@ acknowledge with ``Confirm`` (``following.py``).
 Invariant: a reply waits until a majority has confirmed a round that began after the request ran. So no client
 sees a write that may be lost, and a deposed leader cannot answer a read.
 
-States: a term is *open*, and runs requests, while a majority follows with all records. A *retiring* term
-takes no new requests, and waits for its last round. A *closed* term has ended.
+state     is_open  is_retiring  is_closed  meaning
+waiting   False    False        False      no majority follows with all records: at first, or after losing it
+open      True     False        False      requests run. A term alternates between waiting and open
+retiring  False    True         False      no new requests run, and the last round is in flight (``retire``)
+closed    False    True         True       the term has ended, and all requests are answered (``close``)
 
 A follower counts only once it has the records of all partitions of the term. If the majority depends on a
-follower with a long state transfer, the leader *divides* the term, so that only the partitions that the
+follower with a long state transfer, the leader *splits* the term, so that only the partitions that the
 follower lacks have to wait.
+
+Re-entrancy: ``_count_ack``, ``_time_out_waiters`` and ``close`` call the waiters' callbacks synchronously. A
+callback may run further requests or close the term, so check the state again after these methods, and after
+``flush``, which may call the first. ``_drop`` may make an open term wait, but never closes it.
 """
 
 from __future__ import annotations
@@ -30,6 +37,7 @@ from sadik.comms.messages import encode
 from sadik.comms.time_limits import TimeLimits
 from sadik.env.clock import Clock
 from sadik.errors import QuorumMissed, StorageError, Unavailable
+from sadik.features.consistent import progress, reconfiguration
 from sadik.features.consistent.election_schedule import NEVER_NS
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import (
@@ -43,10 +51,10 @@ from sadik.features.consistent.messages import (
     Origin,
     Round,
 )
-from sadik.features.consistent.progress import Follower, caught_up_voters, division_of
+from sadik.features.consistent.progress import Follower, caught_up_voters
 from sadik.features.consistent.sessions import ReplicaSessions
-from sadik.features.consistent.state_transfer import WAIT_PAGES, UnreadableSource, differences
-from sadik.features.consistent.voting import Position, Voter, Voters, is_majority, nodes_of
+from sadik.features.consistent.state_transfer import PAGES_BEFORE_SPLIT, UnreadableSource, differences
+from sadik.features.consistent.voting import Position, Voters, is_majority, nodes_of
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
@@ -61,7 +69,7 @@ Confirmed = Callable[[Unavailable | None], None]
 The text of an error does not say whether a write was applied.
 """
 PartitionsUsed = Callable[[], Iterable[int]]
-"""Returns the partitions that a request has used. It is called only when a term is divided."""
+"""Returns the partitions that a request has used. It is called only when a term is split."""
 
 NO_MAJORITY_NS: Final = 2_000_000_000
 """A leader steps down after this long without a majority of followers."""
@@ -72,10 +80,15 @@ _FAST_ROUND_NS: Final = 3_000_000
 _EXPIRED_MAX: Final = 4096
 """The most expired fields that one entry removes."""
 _ROUND_BYTES: Final = 1 << 20
+_SEND_QUEUE_FULL: Final = "the send queue to the follower is full"
 
 
 class TermHost(Protocol):
-    """The part of ``StrongBucket`` that a term uses."""
+    """The part of ``StrongBucket`` that a term uses.
+
+    Only two methods call back into a term: ``add_term`` begins the new one, and ``mark_unverified`` retires
+    this one. The others only record the event, and defer any requests that it lets continue.
+    """
 
     me: NodeId
     hard_state: HardState
@@ -90,7 +103,7 @@ class TermHost(Protocol):
 
     def add_term(self, term: Term) -> None: ...
 
-    def on_confirmed(self, term: Term) -> None: ...
+    def on_first_majority(self, term: Term) -> None: ...
 
     def on_closed(self, term: Term) -> None: ...
 
@@ -113,12 +126,11 @@ class Term(DotSource):
         bases: The position from which each partition continues.
         position: The first position of the term.
         is_salvaged: The copy may lack records, because a majority has lost data.
-        wait_pages: The number of pages that followers may copy before a term that is not open is divided.
+        pages_before_split: The number of pages that followers may copy before a waiting term is split.
 
     Attributes:
         assigned: The replicas according to the layout, with the preferred leader first.
-        is_open: Requests may run, because a majority follows.
-        is_idle: The term needs no ticks until something wakes it.
+        is_idle: The term is open, and gets no ticks. ``on_tick`` sets this, and ``wake`` resets it.
     """
 
     def __init__(
@@ -129,7 +141,7 @@ class Term(DotSource):
         assigned: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
-        wait_pages: int = WAIT_PAGES,
+        pages_before_split: int = PAGES_BEFORE_SPLIT,
     ) -> None:
         # All leaders write as one actor, so a write always replaces the previous one, and leaves no sibling.
         super().__init__(STRONG_ACTOR, 0)
@@ -138,10 +150,11 @@ class Term(DotSource):
         self.is_salvaged = is_salvaged
         self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
         self.hard_state = host.hard_state
-        self.cursor = self.hard_state.new_cursor(position, self.partitions[0])
+        self.cursor = self.hard_state.new_cursor(position, first_partition=self.partitions[0])
         self._host = host
         self._bases = bases
-        self._wait_pages, self._pages = wait_pages, 0
+        self._pages_before_split = pages_before_split
+        self._pages_waited = 0
         self._own = Follower(incarnation=self.hard_state.incarnation, is_caught_up=True)
         self._followers = {node: Follower() for node in (*assigned, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
@@ -153,11 +166,14 @@ class Term(DotSource):
         # The last round that a majority has confirmed, and the last one that ``flush`` has sent.
         self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
-        self._is_round_due = self._is_round_fast = False
-        # When to check next whether the voters must change, or a better leader is available.
-        self._review_ns = 0
-        # The round whose time is being measured, and when it was sent.
+        # An entry or a waiter has been added since ``flush`` last sent a round.
+        self._is_flush_due = False
+        # One round at a time is timed: its number, when it was sent, and whether the previous one was fast.
         self._timed_round = self._timed_ns = 0
+        self._was_round_fast = False
+        # When to check next whether the voters must change, or a better leader is available: 0 for the next
+        # tick, or NEVER_NS once nothing is left to do. Each change of a follower or the cluster resets it.
+        self._review_ns = 0
         self._waiters: deque[_RoundWaiter] = deque()
         self._majority_seen_ns = self._begun_ns = host.clock.monotonic_ns()
 
@@ -181,8 +197,9 @@ class Term(DotSource):
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
         """Remove a hash's expired fields through replicated entries, so that no later leader shows them."""
         while expired := collection.expired(now_ms, _EXPIRED_MAX):
-            fields = [digest[:KEY_DIGEST_BYTES] + low for low, _ in expired]
-            self.write(None, b"", fields)
+            # A field's digest has the first half of its key's digest, and its own second half.
+            fields = [digest[:KEY_DIGEST_BYTES] + second_half for second_half, _ in expired]
+            self.write(batch=None, packet=b"", removed=fields)
             # The hash may have left the collection cache, in which case the write did not update it.
             for field in fields:
                 collection.remove(field)
@@ -197,6 +214,10 @@ class Term(DotSource):
         voters: Voters | None = None,
     ) -> None:
         """Store one entry locally, and queue it for the next round.
+
+        The caller must have seen ``is_open`` since its last ``await`` or ``flush``. A closed term would write
+        in partitions that may have another leader. If the term has only lost its majority or begun to retire
+        since that check, the entry is simply part of the next round.
 
         Args:
             batch, packet: The same version sets, for the engine and for the followers.
@@ -223,82 +244,92 @@ class Term(DotSource):
 
     def _flush_soon(self) -> None:
         """Schedule a round for the end of this event loop iteration."""
-        if not self._is_round_due:
-            self._is_round_due = True
+        if not self._is_flush_due:
+            self._is_flush_due = True
             self._host.call_soon(self.flush)
             self.wake()
 
     def flush(self) -> None:
-        """Send the next round now, if anything waits for it."""
-        if not self._is_round_due or self.is_closed:
+        """Send the next round if anything waits for it, unless it is better to let requests accumulate.
+
+        Liveness: each reason to wait must end with an acknowledgement, because only ``_count_ack`` schedules
+        another attempt. If none comes, ``on_tick`` times the requests out.
+        """
+        if not self._is_flush_due or self.is_closed:
             return
         # Group commit: a round costs more than an operation, so requests accumulate while a quick round is in
         # flight. They also accumulate during the local fsync, as no disk would take them before it ends.
-        is_syncing = max(self._own.confirmed, self._confirmed) < self._flushed
-        if (self._confirmed >= self._timed_round or not self._is_round_fast) and not is_syncing:
-            self._is_round_due = False
-            if self._confirmed >= self._timed_round:
-                self._timed_round, self._timed_ns = self._round + 1, self._host.clock.monotonic_ns()
-            self._send_round()
-            self._flushed = self._round
-            self.hard_state.when_durable(partial(self._count_ack, self._own, self._round))
+        is_timed_round_in_flight = self._confirmed < self._timed_round
+        is_syncing = self._own.confirmed < self._flushed and self._confirmed < self._flushed
+        if (is_timed_round_in_flight and self._was_round_fast) or is_syncing:
+            return
+        self._is_flush_due = False
+        if not is_timed_round_in_flight:
+            self._timed_round = self._round + 1
+            self._timed_ns = self._host.clock.monotonic_ns()
+        self._send_round()
+        self._flushed = self._round
+        self.hard_state.when_durable(partial(self._count_ack, self._own, self._round))
 
     def _send_round(self) -> None:
-        """Send the queued entries to all followers as the next round."""
+        """Send the queued entries to all followers as the next round.
+
+        Only ``flush`` also requests the leader's own acknowledgement. The other callers send a round early,
+        and only if entries are queued. A flush is then still due, and its round acknowledges the early ones.
+        """
         self._round += 1
-        payload, self._entries = encode(Round(self._round, self._entries)), []
+        payload = encode(Round(self._round, self._entries))
+        self._entries = []
         for follower in self._followers.values():
             if follower.session is not None and not follower.session.send(payload):
-                self._drop(follower, "the send queue to the follower is full")
+                self._drop(follower, _SEND_QUEUE_FULL)
 
     # Followers.
 
     def invite(self, now_ns: int) -> bool:
         """Invite the linked replicas that do not follow. Returns whether there were any."""
-        sessions, has_invited = self._host.sessions, False
+        has_invited = False
         for node, follower in self._followers.items():
-            is_free = follower is not self._own and follower.session is None and now_ns >= follower.invite_ns
-            if is_free and sessions.peers.is_up(node) and not self.is_closed:
+            is_due = (
+                follower is not self._own and follower.session is None and now_ns >= follower.invite_at_ns
+            )
+            if is_due and self._host.sessions.peers.is_up(node) and not self.is_closed:
+                self._send_join(node, follower)
                 has_invited = True
-                if self._entries:
-                    # The position in ``Join`` includes the queued entries, so they must not follow it.
-                    self._send_round()
-                bases = [self._bases[partition] for partition in self.partitions]
-                changed = self.hard_state.changed[self.partitions].tolist()
-                origins = list(map(Origin, self.partitions, bases, changed))
-                follower.session = sessions.begin(node, partial(self._on_message, follower))
-                follower.answered = follower.silent_since_ns = 0
-                if not follower.session.send(
-                    Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
-                ):
-                    self._drop(follower, "the send queue to the follower is full")
         return has_invited
+
+    def _send_join(self, node: NodeId, follower: Follower) -> None:
+        if self._entries:
+            # The position in ``Join`` includes the queued entries, so they must not follow it.
+            self._send_round()
+        # With each partition's base and the timestamp of its last change, the follower can tell whether its
+        # copy needs a state transfer.
+        bases = [self._bases[partition] for partition in self.partitions]
+        changed = self.hard_state.changed[self.partitions].tolist()
+        origins = list(map(Origin, self.partitions, bases, changed))
+        follower.session = self._host.sessions.begin(node, partial(self._on_message, follower))
+        follower.answered = follower.silent_since_ns = 0
+        join = Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
+        if not follower.session.send(join):
+            self._drop(follower, _SEND_QUEUE_FULL)
 
     def _drop(self, follower: Follower, reason: str) -> None:
         """End a follower's session. It is invited again after ``_INVITE_NS``."""
         if follower.session is not None:
             follower.session.end(reason)
-        follower.session, follower.is_caught_up, follower.uncopied = None, False, ()
-        follower.invite_ns = self._host.clock.monotonic_ns() + _INVITE_NS
+        follower.session = None
+        follower.is_caught_up = False
+        follower.uncopied = ()
+        follower.invite_at_ns = self._host.clock.monotonic_ns() + _INVITE_NS
         self.wake()
         self._update_open()
 
     def _on_message(self, follower: Follower, message: Message) -> None:
         """Handle a follower's acknowledgement, its request for a page, or the end of its session."""
         if isinstance(message, Confirm):
-            follower.answered, follower.silent_since_ns = message.round, 0
-            # With a new incarnation, the replica may have lost data. Its earlier acknowledgements are void,
-            # and the voters must be reviewed to admit it again.
-            if message.incarnation != follower.incarnation:
-                follower.incarnation, follower.confirmed, self._review_ns = message.incarnation, 0, 0
-            # A follower that is still copying could not give a write to the next leader, so it confirms none.
-            if message.is_caught_up:
-                if not follower.is_caught_up or follower.is_full != message.is_full:
-                    follower.is_caught_up, follower.is_full, follower.uncopied = True, message.is_full, ()
-                    self._update_open()
-                self._count_ack(follower, message.round)
+            self._on_confirm(follower, message)
         elif isinstance(message, Compare):
-            self._compare(follower, message)
+            self._on_compare(follower, message)
         elif isinstance(message, End):
             # The session is already over, so ``_drop`` must not send another ``End``.
             follower.session = None
@@ -307,30 +338,46 @@ class Term(DotSource):
                 # That replica can never follow this ballot, so the partitions need a higher one.
                 self.retire()
 
-    def _compare(self, follower: Follower, message: Compare) -> None:
-        """Send a follower the next page of its state transfer, or divide the term if that takes too long."""
+    def _on_confirm(self, follower: Follower, message: Confirm) -> None:
+        follower.answered = message.round
+        follower.silent_since_ns = 0
+        # With a new incarnation, the replica may have lost data. Its earlier acknowledgements are void, and
+        # the voters must be reviewed to admit it again.
+        if message.incarnation != follower.incarnation:
+            follower.incarnation = message.incarnation
+            follower.confirmed = self._review_ns = 0
+        # A follower that is still copying could not give a write to the next leader, so it confirms none.
+        if not message.is_caught_up:
+            return
+        if not follower.is_caught_up or follower.is_full != message.is_full:
+            follower.is_caught_up = True
+            follower.is_full = message.is_full
+            follower.uncopied = ()
+            self._update_open()
+        self._count_ack(follower, message.round)
+
+    def _on_compare(self, follower: Follower, message: Compare) -> None:
+        """Send a follower the next page of its state transfer, or split the term if that takes too long."""
         if self._entries:
             # The follower must get all entries that the page reflects before it gets the page.
             self._send_round()
         follower.uncopied = message.uncopied
         # Count only the pages that requests wait for. An open term has its majority without this follower.
-        self._pages = 0 if self.is_open else self._pages + 1
-        if (
-            self._pages > self._wait_pages
-            and not self.is_retiring
-            and (groups := division_of(self.partitions, self.cursor.voters, self._followers))
-        ):
-            self._divide(groups)
-            return
+        self._pages_waited = 0 if self.is_open else self._pages_waited + 1
+        if self._pages_waited > self._pages_before_split and not self.is_retiring:
+            groups = progress.split_groups(self.partitions, self.cursor.voters, self._followers)
+            if groups:
+                self._split(groups)
+                return
         try:
             ranges = differences(self.hard_state, message.ranges, skips_unreadable=self.is_salvaged)
         except UnreadableSource as error:
             self._host.mark_unverified(error.partition)
             return
         if follower.session is not None and not follower.session.send(Differences(ranges)):
-            self._drop(follower, "the send queue to the follower is full")
+            self._drop(follower, _SEND_QUEUE_FULL)
 
-    def _divide(self, groups: list[list[int]]) -> None:
+    def _split(self, groups: list[list[int]]) -> None:
         """Replace this term with one term per group. They keep the ballot, so no election is needed."""
         # Take the waiters before ``close`` fails them. The parts confirm them instead.
         waiters, self._waiters = self._waiters, deque()
@@ -343,7 +390,7 @@ class Term(DotSource):
                 position,
                 self.assigned,
                 is_salvaged=self.is_salvaged,
-                wait_pages=2 * self._wait_pages,
+                pages_before_split=2 * self._pages_before_split,
             )
             for group in groups
         ]
@@ -358,10 +405,9 @@ class Term(DotSource):
     def _update_open(self) -> None:
         """Recompute whether a majority follows, and whether a majority has the memory for more data."""
         self._review_ns = 0
-        is_open = not self.is_retiring and is_majority(self.cursor.voters, caught_up_voters(self._followers))
-        with_capacity = [
-            voter for voter in caught_up_voters(self._followers) if not self._followers[voter.node].is_full
-        ]
+        caught_up = caught_up_voters(self._followers)
+        is_open = not self.is_retiring and is_majority(self.cursor.voters, caught_up)
+        with_capacity = [voter for voter in caught_up if not self._followers[voter.node].is_full]
         # A term in ``full_terms`` rejects writes that add data. An entry that no majority can store would
         # block all later rounds, and so the reads too.
         if is_open and not is_majority(self.cursor.voters, with_capacity):
@@ -377,42 +423,21 @@ class Term(DotSource):
         follower.confirmed = max(follower.confirmed, number)
         if number <= self._confirmed or self.is_closed:
             return
-        followers, reached = self._followers, number
-        # Find the last round that a majority of each voter set has. Another incarnation counts as round 0.
-        for voters in self.cursor.voters:
-            rounds = sorted(
-                [
-                    followers[node].confirmed * (followers[node].incarnation == incarnation)
-                    for node, incarnation in voters
-                ]
-            )
-            # More than half of the sorted values are at or above the lower median.
-            reached = min(reached, rounds[(len(rounds) - 1) // 2])
+        reached = min(number, progress.majority_round(self.cursor.voters, self._followers))
         if self._confirmed < self._timed_round <= reached:
-            self._is_round_fast = self._host.clock.monotonic_ns() - self._timed_ns < _FAST_ROUND_NS
-        is_first, self._confirmed = reached and not self._confirmed, max(self._confirmed, reached)
-        if is_first:
-            self._host.on_confirmed(self)
-        if self._is_round_due:
+            self._was_round_fast = self._host.clock.monotonic_ns() - self._timed_ns < _FAST_ROUND_NS
+        is_first_majority = self._confirmed == 0 and reached > 0
+        self._confirmed = max(self._confirmed, reached)
+        if is_first_majority:
+            self._host.on_first_majority(self)
+        if self._is_flush_due:
             self._host.call_soon(self.flush)
         waiters = self._waiters
         while waiters and waiters[0].round <= reached:
             _notify(waiters.popleft().done, None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
-        """Return the error for unconfirmed requests, which names each voter that is behind."""
-        voters = self.cursor.voters[-1]
-        reasons = tuple(
-            (str(node), "it has not confirmed" if follower.is_caught_up else "it is not following the leader")
-            for node, _ in voters
-            if (follower := self._followers[node]).confirmed < self._round
-        )
-        return QuorumMissed(
-            f"no majority of the partition's replicas has confirmed: {why}",
-            required=len(voters) // 2 + 1,
-            received=len(voters) - len(reasons),
-            reasons=reasons,
-        )
+        return progress.quorum_error(self.cursor.voters, self._followers, self._round, why)
 
     # Ticks.
 
@@ -421,7 +446,8 @@ class Term(DotSource):
         if self.is_idle:
             # An idle term had its majority, but no ticks to record that. The old time would make it step down
             # at the first loss of a follower.
-            self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
+            self._majority_seen_ns = self._host.clock.monotonic_ns()
+            self.is_idle = False
             self._host.due_ns = 0
 
     def on_cluster_change(self) -> None:
@@ -431,43 +457,53 @@ class Term(DotSource):
 
     def on_tick(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """Time out requests, drop silent followers, and move the voters towards the wanted replicas."""
+        self._time_out_waiters(now_ns)
+        self._drop_silent_followers(now_ns)
+        if self.is_closed:
+            return
+        if self.is_open or self._will_open():
+            self._majority_seen_ns = now_ns
+        elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + self._host.limits.extra_ns():
+            self.close("the leader has lost its majority")
+        if self.is_open and self._are_voters_confirmed():
+            if now_ns >= self._review_ns:
+                self._review_leadership(now_ns, degraded)
+            # Ticks must continue while a follower has to be invited, or may have to be dropped as silent.
+            if self._review_ns == NEVER_NS and not (self._waiters or self._is_flush_due):
+                self.is_idle = self.is_complete() and not self._unanswered_followers()
+
+    def _time_out_waiters(self, now_ns: int) -> None:
         if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
             self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
             error = self._quorum_error("the request timed out")
             for waiter in overdue:
                 _notify(waiter.done, error)
-        extra_ns = self._host.limits.extra_ns()
-        for follower in self._followers.values():
-            if follower.session is not None and follower.answered < self._round:
-                follower.silent_since_ns = follower.silent_since_ns or now_ns
-                if now_ns - follower.silent_since_ns > max(self._host.timeout_ns, NO_MAJORITY_NS) + extra_ns:
-                    self._drop(follower, "the follower has been silent for too long")
-        if self.is_closed:
-            return
-        if self.is_open or self._will_open():
-            self._majority_seen_ns = now_ns
-        elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + extra_ns:
-            self.close("the leader has lost its majority")
-        if self.is_open and self._confirmed >= self._voters_round:
-            if now_ns >= self._review_ns:
-                self._review_leadership(now_ns, degraded)
-            # Ticks must continue while a follower has to be invited, or may have to be dropped as silent.
-            if self._review_ns == NEVER_NS and not (self._waiters or self._is_round_due):
-                self.is_idle = self.is_complete() and all(
-                    follower.answered == self._round
-                    for follower in self._followers.values()
-                    if follower.session is not None
-                )
+
+    def _unanswered_followers(self) -> list[Follower]:
+        followers = self._followers.values()
+        return [follower for follower in followers if follower.session and follower.answered < self._round]
+
+    def _drop_silent_followers(self, now_ns: int) -> None:
+        timeout_ns = max(self._host.timeout_ns, NO_MAJORITY_NS) + self._host.limits.extra_ns()
+        for follower in self._unanswered_followers():
+            follower.silent_since_ns = follower.silent_since_ns or now_ns
+            if now_ns - follower.silent_since_ns > timeout_ns:
+                self._drop(follower, "the follower has been silent for too long")
 
     def _will_open(self) -> bool:
-        """Whether a majority has all records, or is copying them."""
-        followers = self._followers.items()
-        copying = [
-            Voter(node, follower.incarnation)
-            for node, follower in followers
-            if follower.session and follower.answered
-        ]
-        return is_majority(self.cursor.voters, [*caught_up_voters(self._followers), *copying])
+        """Return True if a majority has all records, or is copying them."""
+        following = caught_up_voters(self._followers) + progress.copying_voters(self._followers)
+        return is_majority(self.cursor.voters, following)
+
+    def _are_voters_confirmed(self) -> bool:
+        return self._confirmed >= self._voters_round
+
+    def is_complete(self) -> bool:
+        """Return True if the term is open, and each connected replica has all records."""
+        is_up = self._host.sessions.peers.is_up
+        return self.is_open and all(
+            follower.is_caught_up or not is_up(node) for node, follower in self._followers.items()
+        )
 
     def _review_leadership(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """Change the voters if necessary, and hand the partitions to a better leader if there is one.
@@ -475,66 +511,32 @@ class Term(DotSource):
         A young term is not handed over, so that the partitions stay available most of the time even if the
         preferred replica keeps losing its elections.
         """
-        has_changed = self._change_voters()
-        old_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
-        if now_ns <= old_ns and self._host.me in self.assigned:
-            self._review_ns = 0 if has_changed else old_ns
-        elif self._has_successor(degraded):
+        me, caught_up = self._host.me, caught_up_voters(self._followers)
+        voters = reconfiguration.next_voters(self.cursor.voters, self.assigned, caught_up)
+        if voters is not None:
+            self._change_voters(voters)
+            self._review_ns = 0
+            return
+        self._drop_former_replicas()
+        young_until_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
+        if now_ns <= young_until_ns and me in self.assigned:
+            self._review_ns = young_until_ns
+        elif reconfiguration.has_successor(me, self.cursor.voters, self.assigned, caught_up, degraded):
             self.retire()
         else:
-            self._review_ns = 0 if has_changed else NEVER_NS
+            self._review_ns = NEVER_NS
 
-    def is_complete(self) -> bool:
-        """Whether the term is open, and each connected replica has all records."""
-        is_up = self._host.sessions.peers.is_up
-        return self.is_open and all(
-            follower.is_caught_up or not is_up(node) for node, follower in self._followers.items()
-        )
-
-    def _assigned_voters(self) -> tuple[Voter, ...]:
-        """Return the wanted replicas as voters, with their incarnations as followers or else as voters."""
-        incarnations = dict(self.cursor.voters[-1]) | dict(caught_up_voters(self._followers))
-        return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.assigned))
-
-    def _change_voters(self) -> bool:
-        """Take the next step of a membership change (Raft's joint consensus). False if there is none.
-
-        The voters go from the old set to both sets, and then to the new set. A new voter first copies all
-        records. The change begins only if a majority of the new set follows, because from then on each round
-        needs that majority too, and the term would close without it.
-        """
-        voters, caught_up, assigned = (
-            self.cursor.voters,
-            caught_up_voters(self._followers),
-            self._assigned_voters(),
-        )
-        if len(voters) > 1:
-            next_voters = voters[1:]
-        elif (
-            assigned != voters[0]
-            and {*assigned} <= {*voters[0], *caught_up}
-            and is_majority((assigned,), caught_up)
-        ):
-            next_voters = (voters[0], assigned)
-        else:
-            for node in sorted(self._followers.keys() - {self._host.me, *self.assigned, *nodes_of(voters)}):
-                self._drop(self._followers.pop(node), "the follower is no longer a replica")
-            return False
+    def _change_voters(self, voters: Voters) -> None:
+        """Replicate new voters as an entry. If it cannot be stored, the next review tries again."""
         with suppress(StorageError):
-            self.write(None, b"", voters=next_voters)
+            self.write(batch=None, packet=b"", voters=voters)
             self._voters_round = self._round + 1
             self._update_open()
-        return True
 
-    def _has_successor(self, degraded: Collection[NodeId]) -> bool:
-        """Whether the preferred replica can take over, or any can if this node is degraded or no replica."""
-        # Finish the membership change first, because a replica that is not a voter starts no ballot.
-        if self.cursor.voters != (self._assigned_voters(),) or self._confirmed < self._voters_round:
-            return False
-        caught_up = dict(caught_up_voters(self._followers))
-        healthy = [node for node in self.assigned if node in caught_up and node not in degraded]
-        me = self._host.me
-        return bool(healthy) and healthy[0] != me and (healthy[0] == self.assigned[0] or me not in healthy)
+    def _drop_former_replicas(self) -> None:
+        current = {self._host.me, *self.assigned, *nodes_of(self.cursor.voters)}
+        for node in sorted(self._followers.keys() - current):
+            self._drop(self._followers.pop(node), "the follower is no longer a replica")
 
     # Ending the term.
 
@@ -567,7 +569,7 @@ class Term(DotSource):
 
 
 def _confirm_in_all(terms: Sequence[Term], waiter: _RoundWaiter, error: Unavailable | None) -> None:
-    """Answer a request of a divided term once the parts that it has used have confirmed it."""
+    """Answer a request of a split term once the parts that it has used have confirmed it."""
     if terms and error is None:
         terms[0].confirm(partial(_confirm_in_all, terms[1:], waiter), waiter.deadline_ns, waiter.used)
     else:

@@ -1,4 +1,4 @@
-"""The protocol of strongly consistent buckets: its terms and invariants, and its rules as pure functions.
+"""The protocol of strongly consistent buckets: vocabulary, invariants, and the rules as pure functions.
 
 Purpose: each partition has a single history of writes, so that all requests are linearizable. One replica is
 the leader, elected under a *ballot* (Raft's term number, Paxos's proposal number), and orders its writes by
@@ -29,8 +29,9 @@ Invariants:
 
 - A replica that has *promised* a ballot accepts no writes under a lower one.
 - An intact copy holds exactly the records that the leader had at one position.
-- A new leader starts from a copy that a majority of that copy's voters is not ahead of, so the copy has every
-  confirmed write. Only the loss of data at a majority forces an exception (``last_resort``).
+- A new leader starts from a copy that has every confirmed write. A copy qualifies if a majority of its voters
+  report its position or an earlier one, because each confirmed write is at one of them (``source_of``). Only
+  the loss of data at a majority forces an exception (``last_resort``).
 - A reply waits until a majority has confirmed a round that began after the request ran.
 - A replica that may have lost a promise or a write no longer counts as the same voter (``Voter``).
 
@@ -55,7 +56,7 @@ INCOMPLETE, UNVERIFIED, MIXED, INTACT = range(4)
 - ``INTACT``: It is known to have exactly the records of its position.
 """
 CONDITIONS: Final = ("incomplete", "doubted", "mixed", "sound")
-"""The names of the conditions in reports, which are part of the HTTP API."""
+"""By condition, its name in the HTTP API, which calls UNVERIFIED ``doubted`` and INTACT ``sound``."""
 
 
 class Ballot(NamedTuple):
@@ -81,7 +82,11 @@ Voters = tuple[tuple[Voter, ...], ...]
 
 
 class Position(NamedTuple):
-    """A point in the history of a partition. Later points compare greater."""
+    """A point in the history of a partition. Later points compare greater.
+
+    ``voters`` never decides a comparison: a change of the voters is a write with its own timestamp, so equal
+    ballots and timestamps imply equal voters.
+    """
 
     ballot: Ballot
     stamp: int
@@ -111,10 +116,15 @@ class Copy(NamedTuple):
 
 
 def is_majority(voters: Voters, agreed: Collection[Voter]) -> bool:
-    """Whether more than half of each set of voters has agreed."""
+    """Return True if more than half of each set of voters has agreed."""
     return bool(voters) and all(
         2 * sum(voter in agreed for voter in voter_set) > len(voter_set) for voter_set in voters
     )
+
+
+def is_voter(voter: Voter, voters: Voters) -> bool:
+    """Return True if a replica votes in its current incarnation. Either set of a membership change counts."""
+    return any(voter in voter_set for voter_set in voters)
 
 
 def nodes_of(voters: Voters) -> list[NodeId]:
@@ -174,22 +184,17 @@ def is_superseded(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> b
     intact = {
         node: copy for node, copy in copies.items() if copy.condition == INTACT and copy.position >= own
     }
-    return any(
-        me not in nodes_of(voters := copy.position.voters)
-        and is_majority(
-            voters,
-            [
-                Voter(node, other.incarnation)
-                for node, other in intact.items()
-                if other.position.voters == voters
-            ],
-        )
-        for copy in intact.values()
-    )
+    for voters in {copy.position.voters for copy in intact.values()}:
+        agreed = [
+            Voter(node, copy.incarnation) for node, copy in intact.items() if copy.position.voters == voters
+        ]
+        if me not in nodes_of(voters) and is_majority(voters, agreed):
+            return True
+    return False
 
 
 def is_unchanged(position: Position, base: Position, changed: int) -> bool:
-    """Whether an intact copy at ``position`` equals a second copy that has passed through ``base``.
+    """Return True if an intact copy at ``position`` equals a second copy that has passed through ``base``.
 
     If so, it needs no state transfer. Each of the three conditions excludes a way in which they can differ:
 

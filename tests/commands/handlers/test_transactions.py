@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.features.consistent import expiry
+from sadik.features.consistent import entries
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import NIL, array, bulk, command
 from tests.commands.messages import served
@@ -85,7 +85,7 @@ def engine_reads(monkeypatch, nodes):
 @pytest.mark.parametrize("way", ["multi", "eval"])
 def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way):
     """The values of all commands would fill the owner's memory, and keep it from its replicas for seconds."""
-    monkeypatch.setattr(expiry, "ENTRY_BYTES_MAX", 100_000)
+    monkeypatch.setattr(entries, "ENTRY_BYTES_MAX", 100_000)
 
     async def scenario():
         async with serving(1, "exact") as nodes:

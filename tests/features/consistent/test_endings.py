@@ -78,7 +78,7 @@ async def the_node_stops(one, owner, second):
 
 async def the_term_is_divided(one, owner, second):
     term = term_of(one, b"k")
-    term._divide([[partition] for partition in term.partitions])
+    term._split([[partition] for partition in term.partitions])
     one.cut(owner)
 
 

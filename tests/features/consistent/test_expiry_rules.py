@@ -6,6 +6,7 @@ import pytest
 
 from sadik.errors import LimitReached
 from sadik.features.consistent import expiry
+from sadik.features.consistent.entries import check_entry
 from sadik.kernels import packets, typed, versions
 from sadik.node.data.records import DotSource
 from tests.node.garbage_collection.crafted import NOW, Replica, delete, head, set_of, string, total
@@ -62,8 +63,8 @@ def test_a_field_expires_only_under_a_readable_key_that_shows_it(field, has_expi
 
 
 def test_an_entry_is_limited_apart_from_its_largest_record(monkeypatch):
-    monkeypatch.setattr(expiry, "ENTRY_BYTES_MAX", 10)
-    expiry.check_entry([10, 999])
+    monkeypatch.setattr("sadik.features.consistent.entries.ENTRY_BYTES_MAX", 10)
+    check_entry([10, 999])
     term = Term()
     keys = [term.hard_state.plant(head(10, 50), key=key, fields=[string(20)]) for key in (b"a", b"b")]
     with pytest.raises(LimitReached):

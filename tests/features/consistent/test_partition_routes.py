@@ -16,10 +16,10 @@ from tests.node.cluster import run
 def check_against_a_new_computation(one, name):
     bucket = bucket_at(one, name)
     kept, new = bucket._routes, PartitionRoutes(bucket)
-    new.down, new._via, new._avoided = kept.down, dict(kept._via), deepcopy(kept._avoided)
+    new.not_serving, new._via, new._avoided = kept.not_serving, dict(kept._via), deepcopy(kept._avoided)
     new.on_layout()
     for is_forwarded in (False, True):
-        assert kept.current(is_forwarded) == new.current(is_forwarded)
+        assert kept.current(is_forwarded=is_forwarded) == new.current(is_forwarded=is_forwarded)
     hard_state = bucket.hard_state
     hard_state.save()
     stored = stored_states(dict(hard_state.store.engine.system_items()), hard_state.bucket.space)

@@ -126,12 +126,12 @@ class ClusterPort:
         targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
         strong_bucket = self._strong.buckets.get(bucket)
-        order = None if strong_bucket is None else strong_bucket.leader_order
+        order = None if strong_bucket is None else strong_bucket.leader_order.numbers
         cache_key = (
             rule._replace(sole_coordinator=None),
             host,
             partition,
-            b"" if strong_bucket is None else strong_bucket.order_id,
+            b"" if strong_bucket is None else strong_bucket.leader_order.cache_key,
         )
         slot_map = self._maps.get(cache_key)
         if slot_map is None:
