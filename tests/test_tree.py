@@ -98,6 +98,7 @@ EVENT_LOOP_FILES = (
     "features/consistent/replication.py",
     "features/consistent/leader_requests.py",
     "node/keyspace/listing.py",
+    "node/keyspace/local_scan.py",
     "features/collections/preloading.py",
     "features/collections/quorum_reads.py",
     "features/collections/wakeups.py",

@@ -78,9 +78,9 @@ from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import PartitionFetcher
 from sadik.node.rebalancing.refills import Refill
 from sadik.node.rebalancing.service import RebalancingService
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.delivery import RecordDelivery
 from sadik.node.repair.hints.handoff import HintedHandoff
 from sadik.node.repair.hints.lifetime import HintLifetime

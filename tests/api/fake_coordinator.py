@@ -21,7 +21,7 @@ from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import BucketProperties, check_properties
-from sadik.node.keyspace.messages import BucketPage
+from sadik.node.keyspace.listing import BucketPage
 from sadik.node.quorums.options import RequestOptions
 
 ACTOR = 0xA11CE

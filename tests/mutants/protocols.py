@@ -36,7 +36,7 @@ PROTOCOLS = {
         "node/keyspace/failback.py node/takeover/site_failover.py "
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
         "finish_failback,_apply_marks "
-        "node/keyspace/pauses.py::pause_and_replicate,_hold_or_release "
+        "node/keyspace/pauses.py::pause_and_replicate,_hold_and_drain,_serve_hold "
         "node/coordinator/routing_inputs.py::primaries_to_mark_stale "
         "node/quorums/site_quorums.py::joint_quorums node/quorums/selection.py::serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "

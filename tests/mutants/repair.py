@@ -30,7 +30,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
     start, due = HintedHandoff.start, HintedHandoff._due
 
     def remember(self: Any) -> None:
-        self.earlier = set(self._store.owners())
+        self.earlier = set(self._hint_store.owners())
         start(self)
 
     def later(self: Any) -> list[Any]:
@@ -97,7 +97,7 @@ def hints_go_without_an_answer() -> Iterator[None]:
 
     async def sent(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
         await ask(self, walk, node, items)
-        walk.failed = ""
+        walk.error = ""
         return bytes(len(items))
 
     with replaced(HintedHandoff, "_push_to", sent):

@@ -28,7 +28,7 @@ def neighbours_are_taken_to_have_every_hint() -> Iterator[None]:
             return bytes(len(items))
         return await push(peers, node, items, "hint")
 
-    with replaced(delivery, "push_missed", push_once):
+    with replaced(delivery, "push_hints", push_once):
         yield
 
 

@@ -23,11 +23,12 @@ from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, MerkleComparison, PageCopier
+from sadik.node.repair.anti_entropy.comparison import MerkleComparison, PageCopier
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin, decode_exchange_request
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import SeededEntropy

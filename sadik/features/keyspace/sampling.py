@@ -18,7 +18,8 @@ from sadik.errors import Unavailable
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import digest_in_bucket
-from sadik.node.keyspace.listing import POSITION_BITS, BucketLister, position_of
+from sadik.node.keyspace.cursors import POSITION_BITS, position_of
+from sadik.node.keyspace.listing import BucketLister
 
 _CHOICES: Final = 8
 """The number of keys per draw. With only one, a key right after another would seldom be drawn."""

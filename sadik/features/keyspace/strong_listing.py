@@ -27,7 +27,8 @@ from sadik.ids import NodeId
 from sadik.members.view import NO_NODE, View
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.data.store import Store
-from sadik.node.keyspace.listing import BucketLister, Found, NodeList
+from sadik.node.keyspace.listing import BucketLister
+from sadik.node.keyspace.local_scan import Found, NodeList
 from sadik.node.keyspace.messages import ListingGaps, ScanRequest
 from sadik.node.quorums.selection import Numbers
 from sadik.node.repair.anti_entropy.messages import pack, unpack

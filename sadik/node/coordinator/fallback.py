@@ -62,7 +62,7 @@ class FallbackCoordinator(DotSource):
         self._store = store
         self._hints = hints
         self._entropy = entropy
-        hints.on_sets_lost.subscribe(self.redraw_actor)
+        hints.on_sets_removed.subscribe(self.redraw_actor)
 
     def redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)

@@ -1,4 +1,4 @@
-"""Failback: returns the keys of a ``w=local`` bucket to their usual site, once it has caught up.
+"""Failback: returns the keys of a ``w=local`` bucket to their preferred site, once it has caught up.
 
 **Purpose.** While a site is starting, paused or partitioned, a fallback site serves its keys and marks its
 primaries as stale (``node/takeover/site_failover.py``). Local quorums of different sites do not intersect, so
@@ -66,9 +66,12 @@ class Failback(BackgroundWorker):
             failures = 0
             while self._is_stale:
                 await asyncio.sleep(_POLL_S)
-                if errors := await asyncio.gather(*map(self._hand_over, self._due())):
-                    failures = failures + 1 if any(errors) else 0
-                if any(errors):
+                results = await asyncio.gather(*map(self._hand_over, self._due()))
+                errors = [error for error in results if error]
+                if results and not errors:
+                    failures = 0
+                if errors:
+                    failures += 1
                     log.warning(
                         "failback failed; the fallback site continues to serve this site's keys: %s",
                         max(errors),
@@ -79,7 +82,9 @@ class Failback(BackgroundWorker):
 
     def _due(self) -> list[PauseRequest]:
         """Return a request for each hand-over that this node should run now."""
-        ready, zones, due = self._takeover.ready_to_return(), self._batches.view.layout.zones, []
+        ready = self._takeover.ready_to_return()
+        site_of = self._batches.view.layout.zones
+        due: list[PauseRequest] = []
         # `holders` maps each node that has marks in the bucket to the nodes that it has marked.
         for name, holders in self._site_failover.by_bucket().items():
             bucket = self._buckets.get(name)
@@ -89,9 +94,9 @@ class Failback(BackgroundWorker):
                 # With a home, the coordinators change for the clients of all sites. Without one, only the
                 # sites that hold marks need the pause, because the clients of other sites keep their
                 # coordinators.
-                sites = {*zones.values()} if bucket.properties.home else {*map(zones.get, holders)}
-                spared = tuple(node for node, site in zones.items() if site not in sites)
-                due.append(PauseRequest(name, returning=tuple(returning), spared=spared))
+                paused_sites = {*site_of.values()} if bucket.properties.home else {*map(site_of.get, holders)}
+                unpaused = tuple(node for node, site in site_of.items() if site not in paused_sites)
+                due.append(PauseRequest(name, returning=tuple(returning), unpaused=unpaused))
         return due
 
     async def _hand_over(self, request: PauseRequest) -> str:

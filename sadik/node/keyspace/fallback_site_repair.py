@@ -18,17 +18,17 @@ from sadik.node.takeover.service import Takeover
 
 _SETTLE_S: Final = 1.0
 """The delay before a round. Nodes of a site fail and return one by one, and each change voids a round."""
-_ROUND_MS: Final = 600_000
+_ROUND_TIMEOUT_MS: Final = 600_000
 _RETRIES: Final = Backoff(1000, 15_000)
 
 
 class FallbackSiteRepair(BackgroundWorker):
     """At a fallback site, runs anti-entropy with all live replicas whenever the available nodes change."""
 
-    def __init__(self, takeover: Takeover, exchange: AntiEntropy) -> None:
+    def __init__(self, takeover: Takeover, anti_entropy: AntiEntropy) -> None:
         # The name is the `job` label of metrics, so it must not change.
         super().__init__("stand-in repair")
-        self._takeover, self._exchange = takeover, exchange
+        self._takeover, self._anti_entropy = takeover, anti_entropy
         self._changed = asyncio.Event()
         takeover.site_failover.on_change.subscribe(self._changed.set)
 
@@ -38,7 +38,7 @@ class FallbackSiteRepair(BackgroundWorker):
             await asyncio.sleep(_SETTLE_S)
             failures = 0
             while not self._changed.is_set() and self._takeover.needs_anti_entropy():
-                if not await self._exchange.compare_with_live(_ROUND_MS):
+                if not await self._anti_entropy.compare_with_live(_ROUND_TIMEOUT_MS):
                     failures += 1
                     await asyncio.sleep(_RETRIES.after(failures) / 1000)
                 # A node that became available during the round was not compared, and may have more writes.

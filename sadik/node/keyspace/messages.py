@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
-from typing import NamedTuple
+from enum import Enum, IntEnum, auto
 
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
@@ -14,8 +13,8 @@ class ScanRequest(Packed, array_like=True, frozen=True):
     """Asks for about ``count`` existing keys of a bucket with ``after`` < digest <= ``stop``.
 
     ``partitions`` limits the keys to these partitions, uint16 each and ascending; empty for all. A node that
-    does not know this field gives the keys of other partitions, too. With ``with_hidden`` every key is listed
-    that has more than tombstones, even if this replica does not show it.
+    does not know this field gives the keys of other partitions, too. With ``with_hidden``, a key is listed
+    if it has any value other than a tombstone, even one that has expired or that a flush hides.
     """
 
     bucket: bytes
@@ -33,7 +32,7 @@ class ListingGaps(IntEnum):
     DAMAGED = 1
     """The node has found permanently corrupt records."""
     LOST = 2
-    """The node lacks data that a repair, or another try of its disk, may still bring."""
+    """The node lacks data that a repair, or a retry of the read, may still bring."""
 
 
 class ScanReply(Packed, array_like=True, frozen=True):
@@ -44,19 +43,23 @@ class ScanReply(Packed, array_like=True, frozen=True):
     gaps: ListingGaps = ListingGaps.NONE
 
 
+class PauseAction(Enum):
+    """The action that a ``PauseRequest`` asks for. It is sent as the flags ``repairs`` and ``holds``."""
+
+    REPAIR = auto()  # Run anti-entropy with all live nodes.
+    HOLD = auto()  # Start or renew a hold: hold back the writes of the receiver's clients for one lease.
+    RELEASE = auto()  # End the hold.
+
+
 class PauseRequest(Packed, array_like=True, frozen=True):
     """Asks a node to hold a bucket's writes, to end that hold, or to run anti-entropy.
 
-    ``pauses.py`` lists the combinations of fields that are in use.
-
     Attributes:
         metadata: The bucket's metadata in the gossip format, which the receiver merges first; may be empty.
-        holds: The receiver must hold back the writes of its clients. A request with neither ``holds`` nor
-            ``repairs`` ends the hold.
-        repairs: The receiver must run a round of anti-entropy.
+        holds, repairs: They encode ``action``. At most one is set.
         returning: In a failback, the stale nodes. A hold with ``metadata`` removes their stale marks.
-        spared: In a failback, the nodes whose clients are not affected. They only wait for their requests in
-            flight, and hold nothing back.
+        unpaused: In a failback, the nodes whose clients are not affected. They only wait for their requests
+            in flight, and hold nothing back.
     """
 
     bucket: bytes
@@ -64,7 +67,17 @@ class PauseRequest(Packed, array_like=True, frozen=True):
     holds: bool = False
     repairs: bool = False
     returning: tuple[NodeId, ...] = ()
-    spared: tuple[NodeId, ...] = ()
+    unpaused: tuple[NodeId, ...] = ()
+
+    @property
+    def action(self) -> PauseAction:
+        if self.repairs:
+            return PauseAction.REPAIR
+        return PauseAction.HOLD if self.holds else PauseAction.RELEASE
+
+    @property
+    def is_failback(self) -> bool:
+        return bool(self.returning)
 
 
 class PauseReply(Packed, array_like=True, frozen=True):
@@ -87,10 +100,3 @@ class PauseReply(Packed, array_like=True, frozen=True):
     has_hints: bool
     usage: Usage | None = None
     is_drained: bool = True
-
-
-class BucketPage(NamedTuple):
-    """A page of a bucket's keys in digest order; ``cursor`` is 0 at the end (and to start)."""
-
-    keys: list[bytes]
-    cursor: int

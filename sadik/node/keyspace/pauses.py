@@ -11,19 +11,21 @@ Writes are paused in three ways:
   changes.
 * A cache whose eviction falls behind pauses its writes on one node only (``throttle_writes``).
 
-Every reply carries the receiver's metadata of the bucket, so a call also synchronizes it. A request has one
-of four forms:
+A receiver first merges the bucket's metadata, if the request has any. Its reply carries its own metadata, so
+a call also synchronizes it. In between it performs the request's ``PauseAction``::
 
-fields              the receiver
-repairs             runs anti-entropy with all live nodes, and leaves its holds as they are
-holds               starts or renews the hold, and waits briefly for its requests in flight
-holds, metadata     also merges the metadata; in a failback, it then removes its stale marks
-metadata            merges the metadata and ends the hold; if a conversion has paused the bucket, it replies
-                    only once its requests have ended
+    REPAIR    run anti-entropy with all live nodes, and leave the holds as they are
+    HOLD      start or renew the hold, and wait briefly for the requests in flight
+    RELEASE   end the hold
 
-In a failback (``failback.py``), all requests also have ``returning`` and ``spared``. ``returning`` names the
-*stale* nodes, which have missed writes while another site served their keys. ``spared`` nodes hold nothing
-back. A flush sends its own messages, whose receivers call ``hold_here`` and ``release_here``.
+While a conversion has paused the bucket, the reply to anything but HOLD also *confirms* that pause. The node
+that runs the conversion, its *driver*, sends RELEASE for that purpose (``sync_metadata``).
+
+A *hand-over* (``pause_and_replicate``) moves a bucket's coordinators to another site. It is either planned,
+or a *failback* (``failback.py``). A failback's requests name the ``returning`` nodes, which other nodes have
+marked as *stale*, because they have missed writes while another site served their keys.
+
+A flush sends its own messages, whose receivers call ``hold_here`` and ``release_here``.
 """
 
 from __future__ import annotations
@@ -42,11 +44,11 @@ from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable, cause_of
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
-from sadik.node.buckets.bucket import ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
-from sadik.node.keyspace.messages import PauseReply, PauseRequest
+from sadik.node.keyspace.messages import PauseAction, PauseReply, PauseRequest
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.usage import UsageMeter
@@ -54,14 +56,18 @@ from sadik.storage.service import SyncService
 
 TIMEOUT_MS: Final = 30_000
 """The longest time that a request without a timeout of its own waits for a pause to end."""
-_HOLD_MS: Final = 250
+_HOLD_WAIT_MS: Final = 250
 """A hold waits this long for the requests in flight. One of them may be waiting for the hold itself."""
 _LEASE_MS: Final = 1000
 """A hold expires after this time, because its initiator may die."""
-_HOLD_ROUND_TRIPS: Final = 2
-"""The round trips of a request in flight. On slow links they extend ``_HOLD_MS`` and ``_LEASE_MS``."""
+_REQUEST_ROUND_TRIPS: Final = 2
+"""The round trips of a request in flight. On slow links they extend ``_HOLD_WAIT_MS``."""
+_CALL_ROUND_TRIPS: Final = 1 + _REQUEST_ROUND_TRIPS
+"""The round trips of a PAUSE call: its own, and those of the requests that its receiver waits for."""
+_LEASE_ROUND_TRIPS: Final = 2 * (_CALL_ROUND_TRIPS + 1)
+"""On slow links a lease outlasts two calls in a row, with a round trip to spare for each."""
 _REPLICATION_ATTEMPTS: Final = 3
-_REPAIR_MS: Final = 600_000
+_REPAIR_TIMEOUT_MS: Final = 600_000
 
 
 class WritePauses(Feature):
@@ -81,7 +87,7 @@ class WritePauses(Feature):
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
-        exchange: AntiEntropy,
+        anti_entropy: AntiEntropy,
         meter: UsageMeter,
         timeout_ms: int,
         running: Callable[[], set[NodeId]],
@@ -93,7 +99,7 @@ class WritePauses(Feature):
         self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
-        self._hints, self._exchange = hints, exchange
+        self._hints, self._anti_entropy = hints, anti_entropy
         self._meter = meter
         self._timeout_ms = timeout_ms
         # The expiry timer of each hold, by bucket and holder. The holder identifies a flush, or is the
@@ -108,7 +114,7 @@ class WritePauses(Feature):
             PauseReply,
             self._answer,
             timeout_ms=_LEASE_MS // 2,
-            round_trips=1 + _HOLD_ROUND_TRIPS,
+            round_trips=_CALL_ROUND_TRIPS,
         )
 
     @property
@@ -119,7 +125,7 @@ class WritePauses(Feature):
     @property
     def lease_ms(self) -> int:
         """The length of a hold. It covers the slowest node's answer, and the following rounds of a flush."""
-        return _LEASE_MS + self._peers.limits.extra_ms(2 * (_HOLD_ROUND_TRIPS + 2))
+        return _LEASE_MS + self._peers.limits.extra_ms(_LEASE_ROUND_TRIPS)
 
     def stop(self) -> None:
         for lease in self._leases.values():
@@ -149,12 +155,11 @@ class WritePauses(Feature):
         Raises:
             Unavailable: A conversion is pausing writes.
         """
-        # `writing` serves only as the check here: it raises if a conversion has paused any bucket.
-        with self.writing(self._buckets.paused):
-            converted = [bucket for bucket in self._buckets.by_name.values() if bucket.conversion]
-            return str(
-                sum(bucket.generation + bucket.conversion.stamp for bucket in converted if bucket.conversion)
-            )
+        self._refuse_during_conversion(self._buckets.paused)
+        buckets = self._buckets.by_name.values()
+        return str(
+            sum(bucket.generation + bucket.conversion.stamp for bucket in buckets if bucket.conversion)
+        )
 
     @contextmanager
     def writing(self, names: Collection[bytes]) -> Iterator[None]:
@@ -163,11 +168,14 @@ class WritePauses(Feature):
         Raises:
             Unavailable: A conversion has paused one of the buckets.
         """
+        self._refuse_during_conversion(names)
+        with self._barrier.in_flight():
+            yield
+
+    def _refuse_during_conversion(self, names: Collection[bytes]) -> None:
         for name in names:
             if self._buckets.get(name).stops_writes:
                 raise being_converted(name)
-        with self._barrier.in_flight():
-            yield
 
     # For the node that changes a bucket.
 
@@ -201,49 +209,60 @@ class WritePauses(Feature):
     ) -> AsyncIterator[None]:
         """Run a block while a bucket is paused, and all running nodes have replicated its writes.
 
-        The nodes get the bucket's new metadata before writes resume. This is the hand-over between sites,
-        both for a planned change and for a failback.
+        This is the hand-over between sites. The nodes get the bucket's new metadata before writes resume.
+
+        The block must not wait for anything slow, because nothing renews the holds while it runs. After
+        ``lease_ms`` clients write again, under the old metadata.
 
         Args:
+            request: Names the bucket, and in a failback the nodes. This method sets the other fields.
             repairing: These nodes run anti-entropy first, because a node that has crashed leaves no hints.
         Raises:
             Unavailable: A node does not answer, or still has writes to send. The block has not run.
         """
-        repair, hold = replace(request, repairs=True), replace(request, holds=True)
-        compared = self._running()
-        all_replies(await self._endpoint.ask_all(repairing, repair, timeout_ms=_REPAIR_MS), _unconfirmed)
+        hold = replace(request, holds=True)
+        running_at_repair = self._running()
+        outcomes = await self._endpoint.ask_all(
+            repairing, replace(request, repairs=True), timeout_ms=_REPAIR_TIMEOUT_MS
+        )
+        all_replies(outcomes, _unconfirmed)
         nodes = self._running()
         try:
             for attempt in range(_REPLICATION_ATTEMPTS):
-                # Some node was not drained. Let clients write while it delivers its hints, and try again.
-                if attempt:
+                if attempt > 0:
+                    # Some node was not drained. Let clients write while it delivers its hints, and try again.
                     await self._resume(nodes, request)
                     await asyncio.sleep(_LEASE_MS / 1000)
                     nodes = self._running()
                 # A node that was unreachable during anti-entropy may have writes that the returning nodes
                 # lack.
-                if request.returning and (new := nodes - compared):
+                if request.is_failback and (new := nodes - running_at_repair):
                     raise Unavailable(f"node {min(new)} came back up after anti-entropy started")
-                # The first round drains the clients' requests, and the second the writes that these
-                # forwarded.
-                await self._ask_all(nodes, hold)
-                replies = await self._ask_all(nodes, hold)
-                if not (late := [node for node, reply in replies.items() if not reply.is_drained]):
+                undrained = await self._hold_and_drain(nodes, hold)
+                if not undrained:
                     break
-            else:
-                text = (
-                    f"node {late[0]} still has writes to replicate, as `sadik hints` shows; nothing was done"
+            if undrained:
+                raise Unavailable(
+                    f"node {undrained[0]} still has writes to replicate, as `sadik hints` shows; "
+                    "nothing was done"
                 )
-                raise Unavailable(text)
             yield
-            # Gossip brings the metadata to a node that does not respond now.
+            # Renew the holds with the new metadata. In a failback, this removes the stale marks. Gossip
+            # brings the metadata to a node that does not respond now.
             with suppress(Unavailable):
-                # Renew the holds with the new metadata. In a failback, this removes the stale marks.
                 await self._ask_all(nodes, self._with_metadata(hold))
         except SadikError:
+            # After a cancellation or a bug, nothing more is sent, and the leases end the holds.
             await self._resume(nodes, request)
             raise
         await self._resume(nodes, request)
+
+    async def _hold_and_drain(self, nodes: Collection[NodeId], hold: PauseRequest) -> list[NodeId]:
+        """Hold the writes on some nodes. Returns the nodes that still have writes to replicate."""
+        # The first round drains the clients' requests, and the second the writes that these forwarded.
+        await self._ask_all(nodes, hold)
+        replies = await self._ask_all(nodes, hold)
+        return [node for node, reply in replies.items() if not reply.is_drained]
 
     async def _resume(self, nodes: Collection[NodeId], request: PauseRequest) -> None:
         """End the holds before their leases do."""
@@ -263,70 +282,83 @@ class WritePauses(Feature):
 
     async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
         """Serve a PAUSE call: merge its metadata, do what it asks, and report this node's state."""
-        name, buckets, engine = request.bucket, self._buckets, self._store.engine
-        bucket = buckets.for_merge(name)
+        name = request.bucket
+        bucket = self._buckets.for_merge(name)
         if request.metadata:
-            buckets.merge(request.metadata)
-        if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
-            raise Unavailable("anti-entropy with the live nodes did not complete")
-        is_drained = not request.repairs and await self._hold_or_release(sender, request)
+            self._buckets.merge(request.metadata)
+        holder = sender if request.is_failback else ""
+        is_drained = False
+        match request.action:
+            case PauseAction.REPAIR:
+                if not await self._anti_entropy.compare_with_live(_REPAIR_TIMEOUT_MS):
+                    raise Unavailable("anti-entropy with the live nodes did not complete")
+            case PauseAction.HOLD:
+                is_drained = await self._serve_hold(request, holder)
+            case PauseAction.RELEASE:
+                self.release_here(name, holder)
+        conversion = bucket.conversion
         # The members that were down when the conversion began. Only a conversion that copies no keys can
         # leave any out.
-        absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
-        # Confirm the pause of a conversion only once no write can still be in flight here.
-        if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
-            # An absent member that is linked again does not know of the pause, and could write to a bucket
-            # that the driver takes for empty. So refuse, which cancels the conversion. After PREPARED it can
-            # no longer be cancelled. A member that gets its link later learns of the pause before it can
-            # reach a quorum.
-            if conversion.phase <= ConversionPhase.PREPARED and (
-                returned := [*filter(self._peers.is_up, absent)]
-            ):
-                raise Unavailable(f"node {min(returned)} is reachable and must take part in the conversion")
-            await self.before_reply(name)
-            # At the switch to a staged copy there is nothing to wait for, because the bucket was drained in
-            # the phase PAUSED.
-            if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
-                raise Unavailable("timed out waiting for in-flight requests")
-            # The driver relies on a confirmed phase, so a power failure must not undo it. A conversion with a
-            # copy syncs in its PREPARE step, and needs this only for the switch. One without a copy
-            # (`generation` is 0) has no such step.
-            if conversion.is_switching or not conversion.generation:
-                # The log is ordered, so syncing this record makes all earlier ones durable too.
-                await self._sync.on_disk(buckets.store(bucket))
+        absent = {*conversion.absent} if conversion and bucket.is_converting else set()
+        if conversion and conversion.stops_writes and request.action is not PauseAction.HOLD:
+            await self._confirm_conversion_pause(bucket, conversion, absent)
+        # The driver waits until no node has hints. Those for absent members cannot be delivered meanwhile.
+        has_hints_only_for_absent = bool(absent) and absent.issuperset(self._hints.waiting)
         spaces = bucket.space, bucket.space | ELEMENTS
         return PauseReply(
-            metadata=buckets.export([name]),
+            metadata=self._buckets.export([name]),
             actor=self._store.actor,
-            has_records=any(map(engine.count_bytes, spaces)),
-            # The driver waits until this is false. Hints for absent members cannot be delivered, so they do
-            # not count. `waiting` has the nodes for which there are hints.
-            has_hints=self._hints.has_sets and not (absent and absent.issuperset(self._hints.waiting)),
+            has_records=any(map(self._store.engine.count_bytes, spaces)),
+            has_hints=self._hints.has_sets and not has_hints_only_for_absent,
             usage=self._meter.usage(bucket),
             is_drained=is_drained,
         )
 
-    async def _hold_or_release(self, sender: NodeId, request: PauseRequest) -> bool:
-        """Start, renew or end a hold, as the request says.
+    async def _confirm_conversion_pause(
+        self, bucket: Bucket, conversion: Conversion, absent: set[NodeId]
+    ) -> None:
+        """Return once no write is in flight on this node, and a power failure cannot undo the pause.
 
-        Returns True after a hold in which this node's writes have reached the nodes that need them.
+        Raises:
+            Unavailable: The pause cannot be confirmed.
         """
+        # An absent member that is linked again does not know of the pause, and could write to a bucket that
+        # the driver takes for empty. So refuse, which cancels the conversion. A member that gets its link
+        # later learns of the pause before it can reach a quorum.
+        can_be_cancelled = conversion.phase <= ConversionPhase.PREPARED
+        if can_be_cancelled and (returned := [node for node in absent if self._peers.is_up(node)]):
+            raise Unavailable(f"node {min(returned)} is reachable and must take part in the conversion")
+        await self.before_reply(bucket.name)
+        # At the switch to a staged copy there is nothing to wait for, because the bucket was drained in the
+        # phase PAUSED.
+        if not conversion.is_switching and not await self._barrier.requests_ended(self._drain_ms):
+            raise Unavailable("timed out waiting for in-flight requests")
+        # A conversion with a copy syncs in its PREPARE step, and needs this only for the switch. One without
+        # a copy has no such step.
+        has_copy = conversion.generation != 0
+        if conversion.is_switching or not has_copy:
+            # The log is ordered, so syncing this record makes all earlier ones durable too.
+            await self._sync.on_disk(self._buckets.store(bucket))
+
+    async def _serve_hold(self, request: PauseRequest, holder: str) -> bool:
+        """Start or renew a hold. Returns True if this node's writes have reached the nodes that need them."""
         name, me = request.bucket, self._peers.node
-        holder = sender if request.returning else ""
-        if not request.holds:
-            self.release_here(name, holder)
-            return False
         # Once the lease has run out, clients may have written again.
-        was_held = (name, holder) in self._leases
-        has_ended = await (self._requests_ended() if me in request.spared else self.hold_here(name, holder))
-        # No hint waits for a returning node, or outside a failback for any running node.
-        is_delivered = ({*(request.returning or self._running())} - {me}).isdisjoint(self._hints.waiting)
-        # Only the last hold of a failback has metadata. Removing the stale marks lets the returning nodes
-        # serve again, so it needs an unbroken hold and no hints for them. Otherwise they could lack a write
-        # that the fallback site has acknowledged. The marks then stay, and the failback is repeated.
-        if request.returning and request.metadata and was_held and is_delivered:
+        is_hold_unbroken = (name, holder) in self._leases
+        if me in request.unpaused:
+            have_requests_ended = await self._requests_ended()
+        else:
+            have_requests_ended = await self.hold_here(name, holder)
+        recipients = {*request.returning} if request.is_failback else self._running()
+        are_hints_delivered = (recipients - {me}).isdisjoint(self._hints.waiting)
+        # Only the last hold of a failback has metadata.
+        ends_failback = request.is_failback and bool(request.metadata)
+        # Removing the stale marks lets the returning nodes serve again. After a broken hold, or while hints
+        # wait for them, they could lack a write that the fallback site has acknowledged. The marks then stay,
+        # and the failback is repeated.
+        if ends_failback and is_hold_unbroken and are_hints_delivered:
             await self._finish_failback(name, request.returning)
-        return has_ended and is_delivered
+        return have_requests_ended and are_hints_delivered
 
     async def hold_here(self, name: bytes, holder: str = "") -> bool:
         """Hold back the writes of this node's clients for one lease. True once the requests in flight end."""
@@ -339,7 +371,9 @@ class WritePauses(Feature):
         return await self._requests_ended()
 
     async def _requests_ended(self) -> bool:
-        return await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
+        return await self._barrier.requests_ended(
+            _HOLD_WAIT_MS + self._peers.limits.extra_ms(_REQUEST_ROUND_TRIPS)
+        )
 
     def release_here(self, name: bytes, holder: str = "") -> None:
         """End one hold. Writes resume when the bucket has no other holder."""

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from sadik.errors import InvalidRequest, Unavailable, cause_of
 from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
+from sadik.members.layout import Layout
 from sadik.members.membership import Membership
 from sadik.members.rebalancing_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
@@ -118,19 +119,20 @@ class PropertyChanges:
             if site not in existing:
                 names = ", ".join(sorted(existing - {""})) or "none: start nodes with --zone"
                 raise InvalidRequest(f"unknown zone {site!r}; known zones: {names}")
-        # Count the primaries in the current layout, and in the next one if data is moving.
-        if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
+        _, primaries_now = order_by(layout, copies)
+        _, primaries_after_rebalancing = order_by(layout, copies, then=True)
+        if not primaries_now or not primaries_after_rebalancing:
             raise InvalidRequest(
                 f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, because all eligible "
                 "nodes are joining or leaving"
             )
 
     @asynccontextmanager
-    async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[bool]:
+    async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[None]:
         """Change N, then run the block. If the block fails, the error says that N has changed."""
         is_resized = await self._resize(bucket, n)
         try:
-            yield is_resized
+            yield
         except (InvalidRequest, Unavailable) as error:
             if not is_resized:
                 raise
@@ -139,7 +141,11 @@ class PropertyChanges:
             raise Unavailable(text, maybe_applied=True) from error
 
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
-        """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move."""
+        """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move.
+
+        The caller stores the new N in either case. That is safe without a rebalancing only if the new
+        replicas have the bucket's keys already. Otherwise a read could ask only replicas that lack a key.
+        """
         layout, name = self._members.view.layout, bucket.name
         # The buckets whose N the current rebalancing changes, each with its new N.
         changing = {resized.bucket: resized.after for resized in layout.resized}
@@ -147,19 +153,14 @@ class PropertyChanges:
             raise InvalidRequest(
                 f"the bucket's n is already changing to {changing[name]}: wait for rebalancing to finish"
             )
-        if name in changing or n == bucket.properties.n:
+        old_n = bucket.properties.n
+        if name in changing or n == old_n or _keeps_replicas(layout, old_n=old_n, new_n=n):
             return False
-        # Each is a table of preference lists, and the number of primaries in them.
-        before, after = (order_by(layout, copies) for copies in (bucket.properties.n, n))
-        # A rebalancing copies buckets by their N, so N must not change while it moves this one.
-        is_moving = bool(changing_partitions(layout, CopiesChange(n, bucket.properties.n)))
-        # The tables are cached, so equal ones are the same object. Two values of N give the same replicas if,
-        # for example, both exceed the number of nodes.
-        is_same = before[0] is after[0] and before[1] == after[1] and not is_moving
-        # A bucket that is unknown here may have been made at another node just now.
-        if is_same or not (bucket.stored or await self._has_keys(name)):
+        # A bucket that is unknown here may have been created at another node just now.
+        if not bucket.stored and not await self._has_keys(name):
             return False
-        await self._members.commits.resize(name, bucket.properties.n, n)
+        # This raises `InvalidRequest` during a rebalancing.
+        await self._members.commits.resize(name, before=old_n, after=n)
         return True
 
     @asynccontextmanager
@@ -170,12 +171,15 @@ class PropertyChanges:
         they could miss that write. A new home therefore fails if the pause fails. A switch to or from
         ``local`` only attempts the pause.
         """
-        before, home, members = bucket.properties, after.home or None, self._members
+        members = self._members
+        before = bucket.properties
+        home = after.home or None
+        changes_home = home != (before.home or None)
         switches_local = any(
             (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
         )
         async with AsyncExitStack() as stack:
-            if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
+            if changes_home and bucket.stored and "local" in (before.w, after.w):
                 zones = members.view.layout.zones
                 # The nodes that will serve the bucket run anti-entropy first: those of the new home, or all
                 # if it has none.
@@ -199,3 +203,16 @@ class PropertyChanges:
         await self._sync.durable(
             self._buckets.set_properties(bucket, change.properties, timestamp, change.named)
         )
+
+
+def _keeps_replicas(layout: Layout, *, old_n: Copies, new_n: Copies) -> bool:
+    """Return True if another N gives each partition the same replicas, as when both exceed the node count."""
+    # A rebalancing copies buckets in groups by their N, and could miss one that changes its group. So while
+    # replicas change, the answer is False even if both values of N give the same ones at present.
+    if changing_partitions(layout, CopiesChange(copies=new_n, before=old_n)):
+        return False
+    old_table, old_primary_count = order_by(layout, old_n)
+    new_table, new_primary_count = order_by(layout, new_n)
+    # The tables of preference lists are cached, so identity serves as equality. Equal tables that are
+    # different objects only cause a rebalancing in which nothing moves.
+    return old_table is new_table and old_primary_count == new_primary_count

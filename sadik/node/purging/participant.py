@@ -201,7 +201,7 @@ class ProofParticipant:
         match request.step:
             case ProofStep.DRAIN:
                 return await self._drain()
-            case ProofStep.GIVE_BACK if not self._rebalancing.is_cleaned_up():
+            case ProofStep.GIVE_BACK if not self._rebalancing.ensure_cleaned_up():
                 return "is still rebalancing"
             case ProofStep.COMPARE:
                 # Rounds normally skip the keys that clients are writing, and then do not count as complete.

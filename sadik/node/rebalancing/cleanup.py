@@ -5,7 +5,8 @@ a current replica (``Same``), and pushes the version sets that differ. Once that
 this node removes the key, unless it was written meanwhile.
 
 A *fingerprint* is a 64-bit hash of a version set. A page (``PackedScan``) holds ``taken`` records as packed
-arrays of digests, names and values.
+arrays of digests, names and values. A bucket's replication factor N (``Copies``) is a number, or a number for
+each site.
 """
 
 from __future__ import annotations
@@ -23,20 +24,20 @@ from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
-from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.errors import ProtocolError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import versions
-from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, is_within
 from sadik.node.background import read_cached
 from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.data import pages
 from sadik.node.data.items import Item
 from sadik.node.data.records import draw_actor
 from sadik.node.data.store import Store
 from sadik.node.ranges import digest_range
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.repair.pushes import push
+from sadik.node.repair.pushes import peer_errors_as_unavailable, push
 from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
 
@@ -116,7 +117,7 @@ class PartitionCleanup:
         self.progress = CleanupProgress()
 
     async def clean_up(
-        self, n: Copies, partitions: Sequence[int], owners: Callable[[int], Sequence[NodeId]]
+        self, n: Copies, partitions: Sequence[int], replicas_of: Callable[[int], Sequence[NodeId]]
     ) -> set[int]:
         """Remove the keys of some partitions, in the buckets with N=``n``.
 
@@ -125,15 +126,17 @@ class PartitionCleanup:
 
         Args:
             partitions: Ascending. This node must not be a replica of them.
-            owners: Returns a partition's current replicas.
+            replicas_of: Returns a partition's current replicas.
         Returns:
             Partitions of which nothing is left. Others have keys that were written meanwhile, that cannot be
             read now, or that no replica could take.
         Raises:
             StorageError: This node's engine refuses.
         """
-        done = self.progress
-        self.progress = CleanupProgress(len(partitions), 0, done.keys, done.bytes, done.keys_sent)
+        previous = self.progress
+        self.progress = CleanupProgress(
+            partitions=len(partitions), keys=previous.keys, bytes=previous.bytes, keys_sent=previous.keys_sent
+        )
         layout = self._layout()
         empty: set[int] = set()
         failed: set[NodeId] = set()
@@ -148,10 +151,10 @@ class PartitionCleanup:
                 if page.unreadable:
                     remaining += self._drop_corrupt(n, after, page.last)
                 if page.taken:
-                    remaining += await self._clean_page(n, page, owners(partition), layout, failed)
+                    remaining += await self._clean_page(n, page, replicas_of(partition), layout, failed)
                 after = page.last
                 if self._clock.monotonic_ns() - self._began_ns > _STEP_NS:
-                    await self._rest(0)
+                    await self._rest(bytes_moved=0)
             self.progress.done += 1
             if not remaining:
                 empty.add(partition)
@@ -168,7 +171,8 @@ class PartitionCleanup:
         The current replicas were filled from a quorum that did not need these records. A record stays if this
         node may still be its replica, because its bucket has another N or is unknown.
         """
-        engine, left = self._store.engine, 0
+        engine = self._store.engine
+        left = 0
         while page := engine.scan(after, last, PAGE_KEYS, PAGE_BYTES):
             after = page[-1].digest
             for entry in page:
@@ -178,6 +182,7 @@ class PartitionCleanup:
                 # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
                 known = self._store.buckets.replica_counts_of(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
+                    # `Store.remove_records` needs the record's fingerprint, which cannot be computed.
                     engine.remove(entry.digest)
                 else:
                     left += 1
@@ -187,8 +192,7 @@ class PartitionCleanup:
         self, n: Copies, page: PackedScan, nodes: Sequence[NodeId], layout: int, failed: set[NodeId]
     ) -> int:
         """Hand a page to one of ``nodes``, and remove it here; returns how many keys stay."""
-        offsets = _offsets(page.value_lengths).tobytes()
-        fingerprints = _fingerprints(page.taken, page.digests, page.values, offsets)
+        fingerprints = np.frombuffer(pages.fingerprints_of(page), np.uint64)
         is_stored = await self._hand_over(page, fingerprints, nodes, layout, failed)
         if is_stored.any():
             await self._before_removal(bytes(page.digests), partial(_items, page))
@@ -196,13 +200,18 @@ class PartitionCleanup:
         # `await` between this check and the removal.
         if self._layout() != layout:
             return page.taken
+        self._renew_actor(layout)
+        return page.taken - self._remove(n, page, fingerprints, is_stored)
+
+    def _renew_actor(self, layout: int) -> None:
+        """Draw a new actor before the first removal under a layout.
+
+        This node is about to remove some of its own writes, and may become a replica again. Its next write of
+        such a key under the same actor would claim to supersede them, and delete them on the other replicas.
+        """
         if self._actor_layout != layout:
-            # This node is about to remove some of its own writes, and may become a replica again. Its next
-            # write of such a key under the same actor would claim to supersede them, and delete them on the
-            # other replicas. So it needs a new actor.
             self._store.actor = draw_actor(self._entropy)
             self._actor_layout = layout
-        return page.taken - self._remove(n, page, fingerprints, is_stored)
 
     async def _hand_over(
         self,
@@ -240,6 +249,7 @@ class PartitionCleanup:
             stop = asked + len(reply.flags)
             if not asked < stop <= page.taken:
                 raise ProtocolError(f"the peer sent {len(reply.flags)} answers for {page.taken - asked} keys")
+            # The peer syncs before it answers, so an equal key is on its disk.
             is_stored[asked:stop] = np.frombuffer(reply.flags, np.uint8) == messages.EQUAL
             asked = stop
         if not is_stored.all():
@@ -255,13 +265,10 @@ class PartitionCleanup:
 
     async def _call(self, node: NodeId, payload: bytes) -> bytes:
         await self._rest(len(payload))
-        try:
+        with peer_errors_as_unavailable():
             reply = await self._peers.call(
                 node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
             )
-        except SadikError as error:
-            # A storage error of the peer must not look like a local one.
-            raise Unavailable(str(error)) from error
         self._began_ns = self._clock.monotonic_ns()
         return reply
 
@@ -269,7 +276,8 @@ class PartitionCleanup:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
         # A late write may have changed a key during the handover, and the replica would lack that write.
         stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
-        current = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
+        packed = versions.fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
+        current = np.frombuffer(packed, np.uint64)
         removable = np.flatnonzero(is_stored & (current == fingerprints))
         digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * removable).tolist()]
         self._store.remove_records(n, digests, fingerprints[removable].tobytes())
@@ -284,7 +292,8 @@ class PartitionCleanup:
 
 def _items(page: PackedScan, chosen: Sequence[int]) -> list[Item]:
     """The items at some indices of a scanned page."""
-    names, sets = _offsets(page.name_lengths).tolist(), _offsets(page.value_lengths).tolist()
+    names = pages.offsets(page.name_lengths).tolist()
+    sets = pages.offsets(page.value_lengths).tolist()
     return [
         (
             bytes(page.digests[DIGEST_BYTES * i : DIGEST_BYTES * (i + 1)]),
@@ -293,12 +302,3 @@ def _items(page: PackedScan, chosen: Sequence[int]) -> list[Item]:
         )
         for i in chosen
     ]
-
-
-def _offsets(lengths: bytes | bytearray) -> npt.NDArray[np.int64]:
-    """Turn uint32 lengths into offsets: the start of each item, and the end of the last one."""
-    return np.concatenate(([0], np.cumsum(np.frombuffer(lengths, np.uint32), dtype=np.int64)))
-
-
-def _fingerprints(count: int, digests: Buffer, sets: Buffer, offsets: Buffer) -> Fingerprints:
-    return np.frombuffer(versions.fingerprints(count, digests, sets, offsets), np.uint64)

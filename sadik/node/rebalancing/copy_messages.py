@@ -18,9 +18,10 @@ PARTITIONS_MAX: Final = 64
 
 
 class CopyRequest(Packed, frozen=True):
-    """Asks for a page of keys after the digest ``after``, in the buckets with ``n`` copies.
+    """Asks for a page of records after the digest ``after``, in the buckets with replication factor ``n``.
 
-    ``partitions`` are uint16 each, ascending.
+    ``n`` is a number, or the replicas per site, such as ``ams=2,fra=1``. ``partitions`` are uint16 each,
+    ascending.
     """
 
     n: BucketCopies

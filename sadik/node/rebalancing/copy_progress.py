@@ -18,47 +18,47 @@ from sadik.errors import StorageError
 from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.persistence import reading
-from sadik.node.repair.anti_entropy.messages import pack, unpack
+from sadik.node.repair.anti_entropy.messages import UINT16, pack, unpack
 from sadik.storage.engine import Engine
 
 _NAME: Final = b"arrivals"
 """The name of the stored value. It is on disk, so it must not change."""
 _WRITE_NS: Final = 2_000_000_000
-"""The least time between two writes during a copy. With many partitions the value has some 100 KB."""
+"""The least time between two writes during a copy. With many partitions the value has about 100 KB."""
 
 
 class _StoredPartitions(msgspec.Struct, array_like=True, frozen=True):
-    """The stored form of a ``PartitionProgress``. Partitions are uint16 each."""
+    """The stored form of a ``CopyProgress``. Partitions are uint16 each."""
 
     copied: bytes
-    in_flight: dict[int, bytes]
+    cursors: dict[int, bytes]
     compared: dict[str, bytes]
 
 
 class _StoredProgress(msgspec.Struct, array_like=True, frozen=True):
     version: int
-    by_copies: dict[Copies, _StoredPartitions]
+    by_n: dict[Copies, _StoredPartitions]
 
 
-class PartitionProgress:
+class CopyProgress:
     """The progress of rebalancing for the buckets with one N.
 
     Attributes:
         copied: The partitions of which all pages have arrived.
-        in_flight: By partly copied partition, the digest up to which its pages have arrived.
+        cursors: By partly copied partition, the digest up to which its pages have arrived.
         compared: By old replica, the partitions whose Merkle tree comparison with it is complete.
     """
 
     def __init__(self) -> None:
         self.copied: set[int] = set()
-        self.in_flight: dict[int, bytes] = {}
+        self.cursors: dict[int, bytes] = {}
         self.compared: dict[NodeId, set[int]] = {}
 
     def finish(self, partitions: Iterable[int]) -> None:
         """Note that all pages of some partitions have arrived."""
         for partition in partitions:
             self.copied.add(partition)
-            self.in_flight.pop(partition, None)
+            self.cursors.pop(partition, None)
 
 
 class CopyProgressStore:
@@ -74,18 +74,19 @@ class CopyProgressStore:
         self._written_ns = clock.monotonic_ns()
         self._written = b""
         self._version = -1
-        self._by_copies: dict[Copies, PartitionProgress] = {}
+        self._by_n: dict[Copies, CopyProgress] = {}
         for name, value in engine.system_items():
             if name == _NAME:
                 self._written = value
                 with reading("rebalancing progress"):
                     self._load(msgspec.msgpack.decode(value, type=_StoredProgress))
 
-    def for_copies(self, version: int, n: Copies) -> PartitionProgress:
+    def resume_or_reset(self, version: int, n: Copies) -> CopyProgress:
         """Return the progress for one N. Another version of the layout resets all progress."""
         if version != self._version:
-            self._version, self._by_copies = version, {}
-        return self._by_copies.setdefault(n, PartitionProgress())
+            self._version = version
+            self._by_n = {}
+        return self._by_n.setdefault(n, CopyProgress())
 
     def discard_comparisons(self) -> None:
         """Drop the results of all comparisons, because a bucket has changed its N.
@@ -93,9 +94,9 @@ class CopyProgressStore:
         The comparisons for its new N did not include it. Copied pages are kept, because the new comparisons
         fetch whatever they lack.
         """
-        if any(state.compared for state in self._by_copies.values()):
-            for state in self._by_copies.values():
-                state.compared.clear()
+        if any(progress.compared for progress in self._by_n.values()):
+            for progress in self._by_n.values():
+                progress.compared.clear()
             # A failure must not interrupt the change of a bucket. The next attempt to fetch reports it.
             with suppress(StorageError):
                 self.write()
@@ -112,24 +113,24 @@ class CopyProgressStore:
             StorageError: The engine refuses.
         """
         self._written_ns = self._clock.monotonic_ns()
-        by_copies = {
+        by_n = {
             n: _StoredPartitions(
-                pack(sorted(state.copied), 2),
-                state.in_flight,
-                {node: pack(sorted(partitions), 2) for node, partitions in state.compared.items()},
+                pack(sorted(progress.copied), UINT16),
+                progress.cursors,
+                {node: pack(sorted(partitions), UINT16) for node, partitions in progress.compared.items()},
             )
-            for n, state in self._by_copies.items()
+            for n, progress in self._by_n.items()
         }
-        stored = msgspec.msgpack.encode(_StoredProgress(self._version, by_copies))
+        stored = msgspec.msgpack.encode(_StoredProgress(self._version, by_n))
         if stored != self._written:
             self._engine.system_put(_NAME, stored)
             self._written = stored
 
     def _load(self, stored: _StoredProgress) -> None:
         self._version = stored.version
-        for n, kept in stored.by_copies.items():
-            state = self._by_copies[n] = PartitionProgress()
-            state.copied.update(unpack(kept.copied, 2))
-            state.in_flight.update(kept.in_flight)
+        for n, kept in stored.by_n.items():
+            progress = self._by_n[n] = CopyProgress()
+            progress.copied.update(unpack(kept.copied, UINT16))
+            progress.cursors.update(kept.cursors)
             for node, partitions in kept.compared.items():
-                state.compared[NodeId(node)] = set(unpack(partitions, 2))
+                progress.compared[NodeId(node)] = set(unpack(partitions, UINT16))

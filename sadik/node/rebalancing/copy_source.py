@@ -22,13 +22,13 @@ from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
 from sadik.node.ranges import partition_ranges
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
-from sadik.node.repair.anti_entropy.messages import unpack
+from sadik.node.repair.anti_entropy.messages import UINT16, unpack
 from sadik.node.throttle import Throttle
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
 
 PAGE_KEYS: Final = 1024
-"""The most keys in a page. Each call of the engine counts as a key, too."""
+"""The most keys in a page. Each engine scan also uses up one of them."""
 PAGE_BYTES: Final = 1 << 20
 """A page is full at this many bytes of names and version sets. A larger set ends its page."""
 
@@ -68,7 +68,8 @@ class CopySource:
         page = await read_cached(self._cold_reads, partial(self._counted_page, request, reason))
         await self._throttle.rest_before_reply()
         # Read the page again if there are caches. An eviction waits only for values that were already sent,
-        # so a page from before the throttle's wait could resurrect an evicted key.
+        # so a page from before the throttle's wait could resurrect an evicted key. The first read has
+        # loaded the page from disk, and has charged the throttle for it.
         return self.page(request, reason) if self._buckets.caches else page
 
     def _counted_page(self, request: CopyRequest, reason: int) -> CopyPage:
@@ -80,6 +81,9 @@ class CopySource:
 
     def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read the next page of version sets of some partitions.
+
+        Unreadable records are left out. The Merkle tree comparison after the pages reports them, so their
+        partitions do not count as compared with this node.
 
         Args:
             reason: The code in the packet's header that tells the receiver why it gets these sets.
@@ -98,7 +102,7 @@ class CopySource:
 
     def _ranges(self, request: CopyRequest) -> Iterator[tuple[bytes, bytes]]:
         """The digest ranges of the requested partitions. Adjacent partitions are one range."""
-        partitions = unpack(request.partitions, 2)
+        partitions = unpack(request.partitions, UINT16)
         if not 1 <= len(partitions) <= PARTITIONS_MAX:
             raise ProtocolError(
                 f"invalid copy request: expected 1 to {PARTITIONS_MAX} partitions, got {len(partitions)}"

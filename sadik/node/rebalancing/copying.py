@@ -7,8 +7,8 @@ arrives in two steps:
 2. A Merkle tree comparison with each old replica finds the rest (``repair/anti_entropy/comparison.py``). Only
    this step proves a partition complete.
 
-All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress,
-which the methods here pass around as ``state``. Each call handles the buckets with one N.
+All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress.
+Each call handles the buckets with one replication factor N.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from sadik.node.data.store import Store
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
-from sadik.node.rebalancing.copy_progress import CopyProgressStore, PartitionProgress
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress as ComparisonProgress
+from sadik.node.rebalancing.copy_progress import CopyProgress, CopyProgressStore
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
-from sadik.node.repair.anti_entropy.messages import Begin, pack
-from sadik.node.repair.pushes import push
+from sadik.node.repair.anti_entropy.messages import UINT16, Begin, pack
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
+from sadik.node.repair.pushes import peer_errors_as_unavailable, push
 from sadik.node.throttle import Throttle
 from sadik.storage.service import SyncService
 
@@ -56,8 +56,8 @@ ERRORS_KEPT: Final = 8
 
 
 @dataclass(slots=True)
-class CopyProgress:
-    """The progress of the current or last call of ``fetch_partitions``.
+class FetchStatistics:
+    """The counts of the current or last call of ``fetch_partitions``.
 
     Attributes:
         partitions: The number of partitions to fetch.
@@ -71,7 +71,7 @@ class CopyProgress:
     copied: int = 0
     keys: int = 0
     bytes: int = 0
-    comparison: ComparisonProgress = field(default_factory=ComparisonProgress)
+    comparison: ExchangeProgress = field(default_factory=ExchangeProgress)
     errors: list[str] = field(default_factory=list)
 
 
@@ -81,7 +81,7 @@ class PartitionFetcher:
     Args:
         begin: Gives the message that opens a comparison. A peer with another layout refuses it.
     Attributes:
-        progress: Replaced by the next call of ``fetch_partitions``.
+        statistics: Replaced by the next call of ``fetch_partitions``.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class PartitionFetcher:
         # When a comparison last resumed after a wait. The time since then counts as work for the throttle.
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
-        self.progress = CopyProgress()
+        self.statistics = FetchStatistics()
         store.buckets.on_resize.subscribe(self._progress_store.discard_comparisons)
 
     async def fetch_partitions(
@@ -139,40 +139,39 @@ class PartitionFetcher:
         Raises:
             StorageError: This node's engine refuses.
         """
-        self._sites, state = sites, self._progress_store.for_copies(version, n)
-        state.finish(partition for partition, nodes in sources.items() if self._me in nodes)
-        self.progress = CopyProgress(
-            partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
+        self._sites = sites
+        progress = self._progress_store.resume_or_reset(version, n)
+        progress.finish(partition for partition, nodes in sources.items() if self._me in nodes)
+        self.statistics = FetchStatistics(
+            partitions=len(sources), keys=self.statistics.keys, bytes=self.statistics.bytes
         )
         with_neighbours = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
-        await self._copy(n, state, {**sources, **with_neighbours})
-        await self._compare(n, state, sources)
+        await self._copy(n, progress, {**sources, **with_neighbours})
+        await self._compare(n, progress, sources)
         self._progress_store.write()
         # The caller reports the partitions as complete, so a power failure must not take their data.
         await self._sync.secure(self._store.ticket_last)
         return {
             partition: frozenset(
-                node for node in nodes if node == self._me or partition in state.compared.get(node, ())
+                node for node in nodes if node == self._me or partition in progress.compared.get(node, ())
             )
             for partition, nodes in sources.items()
         }
 
     # Pages
 
-    async def _copy(
-        self, n: Copies, state: PartitionProgress, sources: Mapping[int, Sequence[NodeId]]
-    ) -> None:
+    async def _copy(self, n: Copies, progress: CopyProgress, sources: Mapping[int, Sequence[NodeId]]) -> None:
         """Fetch the pages of all partitions that are not copied yet."""
         failed: set[NodeId] = set()
-        uncopied = sorted(sources.keys() - state.copied)
-        self.progress.copied = len(sources) - len(uncopied)
+        uncopied = sorted(sources.keys() - progress.copied)
+        self.statistics.copied = len(sources) - len(uncopied)
         for first in range(0, len(uncopied), PLANNED_MAX):
-            await self._copy_some(n, state, uncopied[first : first + PLANNED_MAX], sources, failed)
+            await self._copy_some(n, progress, uncopied[first : first + PLANNED_MAX], sources, failed)
 
     async def _copy_some(
         self,
         n: Copies,
-        state: PartitionProgress,
+        progress: CopyProgress,
         partitions: Sequence[int],
         sources: Mapping[int, Sequence[NodeId]],
         failed: set[NodeId],
@@ -181,7 +180,11 @@ class PartitionFetcher:
         while True:
             by_source = selection.copy_sources(
                 self._me,
-                {partition: sources[partition] for partition in partitions if partition not in state.copied},
+                {
+                    partition: sources[partition]
+                    for partition in partitions
+                    if partition not in progress.copied
+                },
                 lambda node: node not in failed and self._peers.is_up(node),
                 self._sites,
             )
@@ -190,44 +193,44 @@ class PartitionFetcher:
             try:
                 async with asyncio.TaskGroup() as streams:
                     for node, assigned in by_source.items():
-                        groups = deque(_groups(assigned, state))
+                        groups = deque(_groups(assigned, progress))
                         for _ in range(REQUESTS_PER_NODE):
-                            streams.create_task(self._copy_from(node, n, state, groups, failed))
+                            streams.create_task(self._copy_from(node, n, progress, groups, failed))
             except ExceptionGroup as errors:
                 raise errors.exceptions[0] from errors
 
     async def _copy_from(
-        self, node: NodeId, n: Copies, state: PartitionProgress, groups: deque[list[int]], failed: set[NodeId]
+        self, node: NodeId, n: Copies, progress: CopyProgress, groups: deque[list[int]], failed: set[NodeId]
     ) -> None:
         """Fetch groups of partitions from a node, one after the other, until none is left or it fails."""
         while groups and node not in failed:
             try:
-                await self._copy_group(node, n, state, groups.popleft())
+                await self._copy_group(node, n, progress, groups.popleft())
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
                 self._note_failure(node, error)
 
     async def _copy_group(
-        self, node: NodeId, n: Copies, state: PartitionProgress, partitions: list[int]
+        self, node: NodeId, n: Copies, progress: CopyProgress, partitions: list[int]
     ) -> None:
         """Fetch all pages of some partitions from one node, and record the progress after each page."""
-        after = state.in_flight.get(partitions[0], b"")
+        after = progress.cursors.get(partitions[0], b"")
         while partitions:
-            page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
+            page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, UINT16), after))
             # An empty cursor marks the last page. Otherwise a partition is done once the cursor has passed
             # its last digest.
             after = page.last
             done = [p for p in partitions if not after or digest_range(p, self._bits)[1] <= after]
-            state.finish(done)
+            progress.finish(done)
             partitions = partitions[len(done) :]
             if partitions:
-                state.in_flight[partitions[0]] = after
-            self.progress.copied += len(done)
+                progress.cursors[partitions[0]] = after
+            self.statistics.copied += len(done)
             self._progress_store.write_if_due()
 
     async def fetch_page(self, node: NodeId, request: CopyRequest) -> tuple[CopyPage, int]:
         """Fetch and merge a page, then throttle. Returns it, and the number of sets that it changed."""
-        reply = await self._ask(node, Kind.COPY, encode(request))
+        reply = await self._call(node, Kind.COPY, encode(request))
         began_ns = self._clock.monotonic_ns()
         page = decode_page(reply, request.after)
         changed = self._merge(page) if page.packet else 0
@@ -238,23 +241,23 @@ class PartitionFetcher:
         """Merge a page into this node's data. The later comparison finds any set that is refused."""
         batch, _, _, _ = packets.decode_sets([page.packet])
         self._store.merge(batch)
-        self.progress.keys += batch.count
-        self.progress.bytes += len(page.packet)
+        self.statistics.keys += batch.count
+        self.statistics.bytes += len(page.packet)
         return batch.status.count(replica.MERGED, 0, batch.count)
 
     # Comparisons
 
     async def _compare(
-        self, n: Copies, state: PartitionProgress, sources: Mapping[int, Sequence[NodeId]]
+        self, n: Copies, progress: CopyProgress, sources: Mapping[int, Sequence[NodeId]]
     ) -> None:
         """Compare the copied partitions with each of their old replicas, once."""
         old_replicas = {node for nodes in sources.values() for node in nodes}
         for node in sorted(old_replicas, key=lambda node: (self._sites[node], node)):
-            compared = state.compared.setdefault(node, set())
+            compared = progress.compared.setdefault(node, set())
             wanted = sorted(
                 partition
                 for partition, nodes in sources.items()
-                if node in nodes and partition in state.copied and partition not in compared
+                if node in nodes and partition in progress.copied and partition not in compared
             )
             if node == self._me or not wanted or not self._peers.is_up(node):
                 continue
@@ -262,9 +265,9 @@ class PartitionFetcher:
                 self._local_replica,
                 begin=self._begin(),
                 shared=lambda n, wanted=wanted: wanted,  # type: ignore[misc]
-                progress=self.progress.comparison,
-                call=partial(self._call, node),
-                push=partial(self._push, node),
+                progress=self.statistics.comparison,
+                call=partial(self._throttled_exchange_call, node),
+                push=partial(self._throttled_push, node),
                 pause=self._pause,
                 # A key that clients keep writing may have an older sibling that only the old replica has.
                 merge_busy_keys=True,
@@ -278,20 +281,17 @@ class PartitionFetcher:
             # too.
             compared |= comparison.covered
 
-    async def _ask(self, node: NodeId, kind: Kind, payload: bytes) -> bytes:
-        """Call a node. Any error becomes ``Unavailable``, so that it does not look like a local one."""
-        try:
+    async def _call(self, node: NodeId, kind: Kind, payload: bytes) -> bytes:
+        with peer_errors_as_unavailable():
             return await self._peers.call(node, kind, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
-        except SadikError as error:
-            raise Unavailable(str(error)) from error
 
-    async def _call(self, node: NodeId, payload: bytes) -> bytes:
+    async def _throttled_exchange_call(self, node: NodeId, payload: bytes) -> bytes:
         await self._rest(len(payload))
-        reply = await self._ask(node, Kind.EXCHANGE, payload)
+        reply = await self._call(node, Kind.EXCHANGE, payload)
         self._resumed_ns = self._clock.monotonic_ns()
         return reply
 
-    async def _push(self, node: NodeId, items: Sequence[Item]) -> bytes:
+    async def _throttled_push(self, node: NodeId, items: Sequence[Item]) -> bytes:
         await self._rest(sum(len(stored) for _, _, stored in items))
         statuses = await push(self._peers, node, items, "exchange")
         self._resumed_ns = self._clock.monotonic_ns()
@@ -306,18 +306,18 @@ class PartitionFetcher:
 
     def _note_failure(self, node: NodeId, error: SadikError) -> None:
         log.info("cannot fetch records from node %s: %s", node, error)
-        if len(self.progress.errors) < ERRORS_KEPT:
-            self.progress.errors.append(f"{node}: {error}")
+        if len(self.statistics.errors) < ERRORS_KEPT:
+            self.statistics.errors.append(f"{node}: {error}")
 
 
-def _groups(partitions: Sequence[int], state: PartitionProgress) -> list[list[int]]:
+def _groups(partitions: Sequence[int], progress: CopyProgress) -> list[list[int]]:
     """Group partitions into requests.
 
     A request has one cursor, so only the first partition of a group may be partly copied.
     """
     groups: list[list[int]] = []
     for partition in partitions:
-        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in state.in_flight:
+        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in progress.cursors:
             groups.append([])
         groups[-1].append(partition)
     return groups

@@ -25,8 +25,8 @@ from sadik.node.data.items import REFILL
 from sadik.node.rebalancing.copy_messages import CopyRequest
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import CALL_TIMEOUT_MS, PartitionFetcher
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
-from sadik.node.repair.anti_entropy.messages import pack
+from sadik.node.repair.anti_entropy.messages import UINT16, pack
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 
 _STREAMS: Final = 4
 """The number of pages in flight at once."""
@@ -70,7 +70,7 @@ class Refill:
             self._on_page()
 
         count = min(_STREAMS, len(partitions))
-        await wait_all(stream(pack(partitions[first::count], 2)) for first in range(count))
+        await wait_all(stream(pack(partitions[first::count], UINT16)) for first in range(count))
 
     async def _fetch_page(self, request: CopyRequest) -> bytes:
         page, changed = await self._fetcher.fetch_page(self._node, request)
@@ -86,8 +86,8 @@ class Refill:
             )
             self._progress.keys_repaired += statuses.count(replica.MERGED)
             self._progress.bytes_sent += len(page.packet)
-            # Lower statuses concern single version sets, which the exchange finds again afterwards. From
-            # `NOT_STORED` on, the peer's storage has failed, so further pages would be wasted.
+            # A status of `NOT_STORED` or above means that the peer's storage has failed, so further pages
+            # would be wasted. Other refusals concern single version sets, which the exchange finds again.
             if max(statuses, default=0) >= NOT_STORED:
                 raise Unavailable(
                     "cannot store the transferred records: out of disk space or memory, or the disk is "

@@ -19,8 +19,8 @@ reports advances the layout, and gossip spreads it. ``copying.py`` and ``cleanup
 
 * A node reports COPYING or SWITCHED only after its earlier requests have ended, and the layout is on its
   disk. Connected nodes are thus at most one step apart, and their quorums intersect.
-* A new replica reports a partition complete only if the old replicas that it has not been compared with
-  cannot form a write quorum, or have all left the cluster.
+* A new replica reports a partition complete only after a comparison with at least one old replica of every
+  possible write quorum. It does not wait for old replicas that have left the cluster.
 * A former replica removes a key only after a current replica has it on disk.
 
 Buckets differ in their replication factor N (``Copies``), and so in their replicas. The work is therefore
@@ -89,6 +89,7 @@ class RebalancingService(BackgroundWorker):
     Attributes:
         waits: A description of what the next step waits for, or empty.
         on_loss: Called when this node takes over a partition whose old replicas have all left the cluster.
+            It is called for each such partition at each attempt, so listeners must be idempotent.
     """
 
     def __init__(
@@ -140,7 +141,7 @@ class RebalancingService(BackgroundWorker):
         self._resizing: Layout | None = None
         # The keys and bytes received before this version, and the last sample of the rate.
         self._version = -1
-        self._received_before = (0, 0)
+        self._keys_before = self._bytes_before = 0
         self._measured = (clock.monotonic_ns(), 0)
         self._bytes_per_second = 0.0
         self._wake = asyncio.Event()
@@ -150,11 +151,13 @@ class RebalancingService(BackgroundWorker):
     def on_view(self, view: View) -> None:
         """Note a new view, and wake the loop."""
         if view.layout.mark != self._mark:
-            self._mark, self._first_view = view.layout.mark, view.number
+            self._mark = view.layout.mark
+            self._first_view = view.number
             self._stepped_ns = self._clock.monotonic_ns()
             if view.layout.version != self._version:
-                progress = self._fetcher.progress
-                self._version, self._received_before = view.layout.version, (progress.keys, progress.bytes)
+                progress = self._fetcher.statistics
+                self._version = view.layout.version
+                self._keys_before, self._bytes_before = progress.keys, progress.bytes
             self._wake.set()
 
     def limit(self, bytes_per_second: int) -> None:
@@ -288,30 +291,31 @@ class RebalancingService(BackgroundWorker):
             old, new: All replicas of the partition before and after the change.
         """
         # The distinct properties of the buckets with this N, each of which may have its own W.
-        kinds = [kind for kind in self._buckets.distinct_properties() if kind.n == change.copies] or [
-            BucketProperties()
+        in_use = [p for p in self._buckets.distinct_properties() if p.n == change.copies]
+        quorums = [
+            quorum_sizes_of(properties, None, len(old)) for properties in in_use or [BucketProperties()]
         ]
-        zones = layout.zones
-        unsynced_sites = [zones[node] for node in unsynced]
-        old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]
-        quorums = [quorum_sizes_of(kind, None, len(old)) for kind in kinds]
+        site_of = layout.zones
+        unsynced_sites = [site_of[node] for node in unsynced]
+        old_sites = [site_of[node] for node in old]
+        new_sites = [site_of[node] for node in new]
         return any(
-            _may_hold_write_quorum(sizes, zones[receiver], unsynced_sites, old_sites, new_sites)
+            _may_hold_write_quorum(sizes, site_of[receiver], unsynced_sites, old_sites, new_sites)
             for sizes in quorums
         )
 
     def is_over(self) -> bool:
-        """Whether the layout is settled, and all other members have completed their cleanup."""
+        """Return True if the layout is settled, and all other members have completed their cleanup."""
         layout, reports = self._members.state.layout, self._members.reports
         return layout.is_settled and all(
             reports.is_whole(node, layout.mark) for node in self._members.present() - {self._members.me}
         )
 
-    def is_cleaned_up(self) -> bool:
-        """Whether this node has removed all keys of which it is no replica, including late arrivals.
+    def ensure_cleaned_up(self) -> bool:
+        """Start another cleanup of all keys, once per layout. Returns True when it has finished.
 
-        The first call for a layout starts another cleanup of all keys. A tombstone purge proof needs that,
-        because a late request may have left a value here after the first cleanup, which no delete reaches.
+        A tombstone purge proof polls this, because a late request may have left a value here after the first
+        cleanup, which no delete reaches.
         """
         mark = self._members.state.layout.mark
         if self._rescan_mark != mark:
@@ -328,7 +332,7 @@ class RebalancingService(BackgroundWorker):
 
     def statistics(self) -> RebalancingStatistics:
         """Return a snapshot of this node's progress in the rebalancing."""
-        layout, progress = self._members.state.layout, self._fetcher.progress
+        layout, progress = self._members.state.layout, self._fetcher.statistics
         cleaned = self._cleanup.progress
         me = self._members.me
         total = len(
@@ -343,7 +347,7 @@ class RebalancingService(BackgroundWorker):
             if self._fetched_mark == layout.mark or layout.step > COPYING
             else min(progress.copied, total)
         )
-        keys, size = progress.keys - self._received_before[0], progress.bytes - self._received_before[1]
+        keys, size = progress.keys - self._keys_before, progress.bytes - self._bytes_before
         return RebalancingStatistics(
             step=STEP_NAMES[layout.step],
             partitions_total=total,
@@ -371,7 +375,7 @@ class RebalancingService(BackgroundWorker):
 
     def _measure(self) -> None:
         """Update the moving average of the rate at which data arrives."""
-        now_ns, size = self._clock.monotonic_ns(), self._fetcher.progress.bytes
+        now_ns, size = self._clock.monotonic_ns(), self._fetcher.statistics.bytes
         then_ns, before = self._measured
         if now_ns > then_ns:
             rate = (size - before) * 1e9 / (now_ns - then_ns)
@@ -384,7 +388,8 @@ class RebalancingService(BackgroundWorker):
         """Restart the fetch after a bucket's N has changed.
 
         Buckets are fetched in groups by their N. One that moves from a group still to be fetched into a
-        finished one would be in no copy.
+        finished one would be in no copy. This withdraws an earlier report of completion. If another node has
+        already advanced the layout on that report, anti-entropy brings what the bucket's replicas lack.
         """
         self._fetched_mark = -1
         if self._fetching is not None:
@@ -405,17 +410,20 @@ class RebalancingService(BackgroundWorker):
 
     async def _fetch_all(self, layout: Layout) -> None:
         """Fetch all new partitions. Sets ``_fetched_mark`` on success, and otherwise notes the reason."""
-        me, present = self._members.me, self._members.present()
-        zones, names = layout.zones, self._members.view.site_names
+        me = self._members.me
+        # The members that have not left the cluster, whether they are up or down.
+        present = self._members.present()
+        site_of = layout.zones
+        names = self._members.view.site_names
         # Number the sites by distance. A site that the view does not list comes last.
-        sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
+        sites = {node: (*names, site).index(site) for node, site in site_of.items()}
         for change in self._changes(layout):
             if not (partitions := incoming(layout, change).get(me, ())):
                 continue
             old, new = _replicas(layout, change, partitions)
             # If a partition is new to this site, only one replica copies it across the WAN. The others wait
             # for that neighbour, and then copy from it.
-            neighbours = selection.first_at_new_site(me, old, new, zones)
+            neighbours = selection.first_at_new_site(me, old, new, site_of)
             for node in sorted({*neighbours.values()} & {*self._members.linked()}):
                 if not self._members.reports.is_whole(node, layout.mark):
                     self._incomplete_reasons = {
@@ -426,8 +434,7 @@ class RebalancingService(BackgroundWorker):
                 layout.mark, change.copies, old, sites, neighbours
             )
             for partition, nodes in old.items():
-                # If all old replicas have left the cluster, their data is lost. `present` has the members
-                # that have not left, whether they are up or down.
+                # If all old replicas have left the cluster, their data is lost.
                 still_members = [node for node in nodes if node in present]
                 if not still_members:
                     self.on_loss()
@@ -467,19 +474,22 @@ class RebalancingService(BackgroundWorker):
         After a change of the layout all keys are checked, because buckets differ in their N. Later calls
         check only the partitions that this node holds for no bucket.
         """
-        view, is_done = self._members.view, True
-        copies = sorted(self._buckets.replica_counts(), key=in_order)
+        view = self._members.view
+        factors = sorted(self._buckets.replica_counts(), key=in_order)
         # By N, a mask of the partitions of which this node is not a replica.
-        foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
+        foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in factors}
         foreign_for_all = np.all([*foreign_by_n.values()], axis=0)
-        # `is_cleaned_up` has asked for a second cleanup under this layout, which is not done yet.
-        rescans = self._rescan_mark == layout.mark != self._rescanned_mark
+        # `ensure_cleaned_up` has asked for a second cleanup under this layout, which is not done yet.
+        rescans = self._rescan_mark == layout.mark and self._rescanned_mark != layout.mark
         scans_all = rescans or self._cleaned_mark != layout.mark
+        is_done = True
         for n, is_foreign in foreign_by_n.items():
             foreign = np.flatnonzero(is_foreign if scans_all else foreign_for_all).tolist()
             if foreign:
-                owners = partial(view.preference, count=view.effective_n(n), copies=n)
-                is_done &= len(await self._cleanup.clean_up(n, foreign, owners)) == len(foreign)
+                replicas_of = partial(view.preference, count=view.effective_n(n), copies=n)
+                emptied = await self._cleanup.clean_up(n, foreign, replicas_of)
+                if len(emptied) != len(foreign):
+                    is_done = False
         if not is_done or self._members.state.layout.mark != layout.mark:
             return _RETRY_S
         if rescans:
@@ -510,7 +520,7 @@ def _replicas(
 def _may_hold_write_quorum(
     sizes: QuorumSizes, own: str, unsynced: list[str], old: list[str], new: list[str]
 ) -> bool:
-    """Whether the unsynced old replicas may hold a write quorum that matters to a new replica.
+    """Return True if the unsynced old replicas may hold a write quorum that matters to a new replica.
 
     With local write quorums, a site's writes stay with that site's replicas. So another site matters only if
     it loses replicas, or if the new replica's own site had none.
@@ -519,7 +529,8 @@ def _may_hold_write_quorum(
         own: The site of the new replica.
         unsynced, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
     """
-    # A negative `w` stands for a quorum that is counted by site, such as `w=local`.
+    # A negative `w` stands for a quorum that is counted by site, such as `w=local`. Otherwise `write` is
+    # the number of replicas that a write needs.
     if sizes.w >= 0:
         return len(unsynced) >= sizes.write
     sites = site_quorums.sites_with_quorum(unsynced, old)

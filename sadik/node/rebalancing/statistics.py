@@ -1,4 +1,8 @@
-"""The statistics of one node's part in a rebalancing, for operators and metrics."""
+"""The statistics of one node's part in a rebalancing, for operators and metrics.
+
+Nodes send them to each other, also between releases. So add a field only at the end and with a default, and
+rename none.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,8 @@ class RebalancingStatistics:
     """A snapshot of one node's progress in a rebalancing.
 
     The counts are those of the current or last layout change. They start from 0 after a restart, but
-    partitions that were copied before still count as done.
+    partitions that were copied before still count as done. ``partitions_total`` and ``bytes_total`` are the
+    amounts to expect. The other fields that end in ``_total`` are cumulative counters.
 
     Attributes:
         step: ``copying``: new replicas get the data; ``switching``: reads go to the new replicas;

@@ -3,8 +3,7 @@
 ``RecordDelivery`` connects ``hints/handoff.py`` to this node's data and its peers: it reads the version sets
 of key-only hints, finds a key's primaries, and pushes items to them.
 
-An ``Item`` is a record as nodes exchange it: its digest, its name and its version set. A name consists of the
-length of the bucket's name (one byte), that name, and the encoded key.
+An ``Item`` is a record as nodes exchange it: its digest, its name and its version set.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from sadik.members.membership import Membership
 from sadik.node.data.items import Item, bucket_of, digest_in
 from sadik.node.data.store import Store
 from sadik.node.repair.hints.store import HintStore
-from sadik.node.repair.pushes import push_missed, send_without_reply
+from sadik.node.repair.pushes import as_push_statuses, push_hints, send_without_reply
 from sadik.storage.service import SyncService
 
 
@@ -59,31 +58,36 @@ class RecordDelivery:
         statuses = await self._store_at(node, items)
         if not any(statuses):
             return statuses
-        # An old disk may have hints from before a bucket conversion. Replicas reject them for good if the
-        # bucket has become strongly consistent, or if a new `generation` has given the key another digest.
-        # They would block tombstone purging until they expire, so report them as delivered. A sealed bucket
-        # is about to switch generations, so a mismatch is not final yet.
-        buckets = [self._store.buckets.of_record(name) for _, name, _ in items]
+        # Obsolete hints would block tombstone purging until they expire, so report them as delivered.
         return bytes(
-            0
-            if bucket.is_strong
-            or (bucket.generation and not bucket.is_sealed and digest_in(bucket, name) != digest)
-            else status
-            for bucket, (digest, name, _), status in zip(buckets, items, statuses, strict=True)
+            0 if self._is_obsolete(digest, name) else status
+            for (digest, name, _), status in zip(items, statuses, strict=True)
         )
+
+    def _is_obsolete(self, digest: bytes, name: bytes) -> bool:
+        """Return True for a hint from before a bucket conversion, which replicas reject for good.
+
+        An old disk may have such hints. Either the bucket has become strongly consistent, or a new
+        ``generation`` has given the key another digest.
+        """
+        bucket = self._store.buckets.of_record(name)
+        if bucket.is_strong:
+            return True
+        # A sealed bucket is about to switch generations, so a mismatch is not final yet.
+        return bucket.generation != 0 and not bucket.is_sealed and digest_in(bucket, name) != digest
 
     async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
         """Merge items durably at a node, which may be this one. Returns a status for each: 0 if stored."""
         if node != self._members.me:
-            return await push_missed(self._peers, self._members.view, node, items)
+            return await push_hints(self._peers, self._members.view, node, items)
         statuses = self._store.merge_items(items)
         # A hinted element may belong to a collection that was deleted meanwhile, so have its key checked.
         self._store.note_hinted(
-            item[1] for item, status in zip(items, statuses, strict=True) if status == replica.MERGED
+            name for (_, name, _), status in zip(items, statuses, strict=True) if status == replica.MERGED
         )
         # A set that was known already may not be durable yet, and its hint is removed after this.
         await self._sync.secure(self._store.ticket_last)
-        return bytes(0 if status <= replica.KNOWN else status for status in statuses)
+        return as_push_statuses(statuses)
 
     def replicate(self, item: Item) -> None:
         """Send a record that this node has rewritten to the key's other primaries, without waiting.
@@ -91,14 +95,13 @@ class RecordDelivery:
         ``features/collections/revival.py`` uses this to restore the head record of a collection. A primary
         that is down gets a key-only hint.
         """
-        others = [node for node in self.primaries_of(*item[:2]) if node != self._members.me]
+        digest, name, _ = item
+        others = [node for node in self.primaries_of(digest, name) if node != self._members.me]
         send_without_reply(self._peers, others, item)
         for node in others:
             if not self._peers.is_up(node):
-                digest, name, _ = item
                 with contextlib.suppress(SadikError):
-                    # One key, whose name starts at offset 0. Offset and length are int64 columns.
-                    self._hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
+                    self._hints.add_key(node, digest, name)
 
     def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
         """Return the current primaries of the key with this digest and name."""

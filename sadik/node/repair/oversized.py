@@ -17,7 +17,7 @@ from sadik.storage.engine import Engine
 
 log = logging.getLogger("sadik.exchange")
 
-_HEAD_BYTES: Final = 128 << 10
+_HEADER_BYTES: Final = 128 << 10
 """The bytes of a message that are reserved for a name of 64 KiB and the headers of all items."""
 _NOTED_MAX: Final = 16
 """The most oversized keys that are remembered for ``sadik doctor``."""
@@ -39,7 +39,7 @@ class OversizedSets:
     """
 
     def __init__(self, engine: Engine, message_bytes_max: int) -> None:
-        self.bytes_max = message_bytes_max - _HEAD_BYTES
+        self.bytes_max = message_bytes_max - _HEADER_BYTES
         self._engine = engine
         self._noted: dict[bytes, OversizedKey] = {}
 

@@ -2,17 +2,18 @@
 
 A *push* is one REPAIRS call on the bulk lane, the connection that carries background traffic. The receiver
 (``node/replica/service.py``) merges the version sets. Its reply has a status byte for each of them, or is
-empty if all were stored.
+empty if all were stored. A packet that it cannot decode gets a single status.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import InvalidRequest, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import replica, versions
 from sadik.members.view import View
@@ -23,6 +24,25 @@ REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
 """The code in the packet header for each reason for a push."""
 TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "conversion": 60_000}
 """The time-out of a push for each reason. A push of hints waits for a sync."""
+
+
+def is_accepted(status: int) -> bool:
+    """Return True if a merge has stored a version set, or had it already. Any other status is a refusal."""
+    return status in (replica.MERGED, replica.KNOWN)
+
+
+def as_push_statuses(merge_statuses: Iterable[int]) -> bytes:
+    """Convert the statuses of a merge to those of a push, in which every accepted version set has 0."""
+    return bytes(0 if is_accepted(status) else status for status in merge_statuses)
+
+
+@contextmanager
+def peer_errors_as_unavailable() -> Iterator[None]:
+    """Wrap a call to a peer, so that the peer's ``StorageError`` is not mistaken for a local one."""
+    try:
+        yield
+    except SadikError as error:
+        raise Unavailable(str(error)) from error
 
 
 async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -> bytes:
@@ -38,9 +58,9 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
     payload = await peers.call(node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS[reason], lane=BULK)
     if not payload:
         return bytes(len(items))
-    statuses = payload if len(payload) == len(items) else bytes((replica.INVALID,)) * len(items)
-    # A set that the replica already had (KNOWN) counts as stored.
-    return bytes(0 if status <= replica.KNOWN else status for status in statuses)
+    if len(payload) != len(items):
+        return bytes((replica.INVALID,)) * len(items)
+    return as_push_statuses(payload)
 
 
 def send_without_reply(peers: Peers, nodes: Sequence[NodeId], item: Item) -> None:
@@ -53,7 +73,7 @@ def send_without_reply(peers: Peers, nodes: Sequence[NodeId], item: Item) -> Non
         peers.send(node, Kind.SETS, peers.next_request(), (packet,))
 
 
-async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[Item]) -> bytes:
+async def push_hints(peers: Peers, view: View, node: NodeId, items: Sequence[Item]) -> bytes:
     """Push hints, and return their statuses as ``push`` does.
 
     A node in another site is first asked which of them it already has (``Same``), which saves WAN traffic.
@@ -61,11 +81,9 @@ async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[It
     # Site number 0 is this node's own site.
     if node not in view.nodes or not view.sites[view.nodes.index(node)]:
         return await push(peers, node, items, "hint")
-    digests, fingerprints = (
-        b"".join([key for key, _, _ in items]),
-        [versions.fingerprint(k, s) for k, _, s in items],
-    )
-    request = messages.Same(view.layout.mark, digests, messages.pack(fingerprints, 8))
+    digests = b"".join([digest for digest, _, _ in items])
+    fingerprints = [versions.fingerprint(digest, version_set) for digest, _, version_set in items]
+    request = messages.Same(view.layout.mark, digests, messages.pack(fingerprints, messages.UINT64))
 
     async def call(payload: bytes) -> bytes:
         return await peers.call(node, Kind.EXCHANGE, payload, timeout_ms=TIMEOUT_MS["hint"], lane=BULK)

@@ -13,13 +13,15 @@ if it may belong to a bucket with N=1. The record's *space*, a label in the engi
 bucket if the engine still knows it.
 
 ``Trees.unreadable`` lists the records to repair, by digest. Its value is True for a record that is *lost*:
-permanently corrupt and on no other replica, but not removed.
+permanently corrupt and absent from all other replicas, but not given up. Reads of a lost record still fail,
+but rebalancing and tombstone purging do not wait for it, because no repair can come.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from enum import Enum, auto
 from functools import partial
 
 from sadik.errors import SadikError
@@ -29,10 +31,22 @@ from sadik.members.copies import Copies, count_of
 from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, read_items
 from sadik.node.repair.anti_entropy.local_replica import KeyState, LocalReplica
+from sadik.node.repair.anti_entropy.messages import UINT64
+from sadik.node.repair.anti_entropy.replies import read_items
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
+from sadik.node.repair.pushes import is_accepted
 
 log = logging.getLogger("sadik.exchange")
+
+
+class _Outcome(Enum):
+    """The result of an attempt to repair one record."""
+
+    RESOLVED = auto()  # It was repaired or given up, or is readable and up to date. It leaves the list.
+    NO_REPLICAS = auto()  # There is no node to ask. It leaves the list.
+    LOST = auto()  # It stays in the list, marked as lost.
+    RETRY = auto()  # It stays in the list unchanged.
 
 
 class UnreadableRecords:
@@ -54,8 +68,12 @@ class UnreadableRecords:
         self._copies = copies
 
     def may_give_up(self, space: int = 0) -> bool:
-        """Whether every key of a space should have another replica. Space 0 stands for all buckets."""
+        """Return True if every key of a space has another replica. Space 0 stands for all buckets."""
         return min(map(count_of, self._copies(space))) > 1
+
+    def has_repairable(self) -> bool:
+        """Return True if some unreadable record is not lost, so that a later round may repair it."""
+        return any(not is_lost for is_lost in self._local_replica.trees.unreadable.values())
 
     async def repair_all(self, view: View, progress: ExchangeProgress) -> None:
         """Try to repair every known unreadable record. Those that fail stay for the next round.
@@ -63,58 +81,70 @@ class UnreadableRecords:
         Raises:
             StorageError: The engine refused; the others are left for later, too.
         """
-        known = self._local_replica.trees.unreadable
+        # Only this method removes entries, and one round runs at a time. So an entry outlasts an `await`.
+        is_lost = self._local_replica.trees.unreadable
         # A node that has failed to respond is not asked again in this round.
         silent: set[NodeId] = set()
         # Space 0 stands for all buckets. While a bucket's N changes, its old replicas may have the key too.
         copies = [*self._copies(0), *(resize.before for resize in view.layout.resized)]
-        for digest in list(known):
-            partition = view.partition_of(digest)
-            nodes = dict.fromkeys(node for n in copies for node in view.owners(partition, n))
-            me = view.nodes[view.me] if view.me >= 0 else None
-            # No node can be asked if this node is not a replica of the key, or is its only one.
-            others = [node for node in nodes if node != me] if me in nodes else []
-            if others:
-                if not silent.isdisjoint(others):
-                    continue
-                local = self._local_replica.read_key(digest)
-                versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
-                if versions_found is None or not self._repair(digest, local, versions_found, progress):
-                    # None means that a replica could not answer, and [] that none has the key. In the second
-                    # case a permanently corrupt record is lost. Reads of it still fail, but rebalancing and
-                    # tombstone purging must not wait for a repair that cannot come.
-                    known[digest] |= versions_found == [] and self._local_replica.engine.is_rotten(digest)
-                    continue
-            del known[digest]
+        for digest in list(is_lost):
+            match await self._repair(digest, _other_replicas(view, copies, digest), silent, progress):
+                case _Outcome.RESOLVED | _Outcome.NO_REPLICAS:
+                    del is_lost[digest]
+                case _Outcome.LOST:
+                    is_lost[digest] = True
 
-    def _repair(
-        self, digest: bytes, local: KeyState, peer_sets: list[Item], progress: ExchangeProgress
-    ) -> bool:
-        """Merge the other replicas' versions of a key, or give its record up. Returns True when done.
-
-        If ``local`` was readable, an empty ``peer_sets`` means that the other replicas have nothing
-        different, not that they lack the key.
-        """
+    async def _repair(
+        self, digest: bytes, others: Sequence[NodeId], silent: set[NodeId], progress: ExchangeProgress
+    ) -> _Outcome:
+        """Merge the other replicas' version sets of a key, or give its record up if they have none."""
+        if not others:
+            # An entry would block tombstone purging, although no round can repair the record. The record
+            # itself stays in the engine, and the next read or scan that meets it reports it again.
+            return _Outcome.NO_REPLICAS
+        if not silent.isdisjoint(others):
+            return _Outcome.RETRY
+        local = self._local_replica.read_key(digest)
+        peer_sets = await self._ask_all(digest, local, others, silent)
+        if peer_sets is None:
+            return _Outcome.RETRY
         if peer_sets:
-            status = self._local_replica.merge(peer_sets)
-            progress.keys_repaired += replica.MERGED in status
-            return max(status) <= replica.KNOWN
-        engine = self._local_replica.engine
+            statuses = self._local_replica.merge(peer_sets)
+            if replica.MERGED in statuses:
+                progress.keys_repaired += 1
+            return _Outcome.RESOLVED if all(map(is_accepted, statuses)) else _Outcome.RETRY
         # Read the key again, because a client may have written it while the replicas were asked.
-        is_unreadable = local.stored is None and self._local_replica.read_key(digest).stored is None
-        if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
+        if self._is_readable(digest):
+            return _Outcome.RESOLVED
+        engine = self._local_replica.engine
+        # The replicas have shown that they lack the key only if they were compared with an unreadable record.
+        # Otherwise they may have an equal version set.
+        is_absent_elsewhere = not local.is_readable
+        # `is_rotten` is False for an I/O error, which may be transient.
+        if is_absent_elsewhere and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
             log.warning("removed the corrupt record %s: no other replica has it", digest.hex())
-        return self._local_replica.read_key(digest).stored is not None
+            # If the engine has lost a region of its log meanwhile, even an absent key is unreadable.
+            if self._is_readable(digest):
+                return _Outcome.RESOLVED
+        return _Outcome.LOST if engine.is_rotten(digest) else _Outcome.RETRY
+
+    def _is_readable(self, digest: bytes) -> bool:
+        return self._local_replica.read_key(digest).is_readable
 
     async def _ask_all(
-        self, digest: bytes, stored: bytes, others: Sequence[NodeId], silent: set[NodeId]
+        self, digest: bytes, local: KeyState, others: Sequence[NodeId], silent: set[NodeId]
     ) -> list[Item] | None:
-        """The other replicas' version sets of a key that differ from ``stored``; None if one fails."""
-        fingerprints = messages.pack([versions.fingerprint(digest, stored)], 8)
+        """Return the other replicas' version sets of a key that differ from ``local``; None if one fails.
+
+        Version sets are compared without their purgeable tombstones (``pruned``), and merged with them
+        (``full``). An unreadable local record is compared as an absent one. A node that does not respond is
+        added to ``silent``.
+        """
+        fingerprints = messages.pack([versions.fingerprint(digest, local.pruned or b"")], UINT64)
         # There was no listing, so the peer's listed fingerprint is given as 0.
-        request = messages.Sets(digest, fingerprints, messages.pack([0], 8))
+        request = messages.Sets(digest, fingerprints, listed=messages.pack([0], UINT64))
         peer_sets: list[Item] = []
         for node in others:
             try:
@@ -124,10 +154,24 @@ class UnreadableRecords:
                 log.debug("cannot ask node %s for the record %s: %s", node, digest.hex(), error)
                 silent.add(node)
                 return None
-            # An answer of None means equal. A replica that cannot read its own record (`stored` is None) does
-            # not show that the key is absent.
-            if not answers or ((remote := answers[0]) is not None and remote.stored is None):
+            if not answers:
                 return None
-            if remote is not None and remote.stored:
-                peer_sets.append((digest, remote.name, remote.whole))
+            (peer,) = answers
+            if peer is None:  # The peer's version set is equal.
+                continue
+            # A replica that cannot read its own record does not show that the key is absent.
+            if not peer.is_readable:
+                return None
+            if peer.pruned:
+                peer_sets.append((digest, peer.name, peer.full))
         return peer_sets
+
+
+def _other_replicas(view: View, copies: Sequence[Copies], digest: bytes) -> list[NodeId]:
+    """Return a key's other replicas for any N in ``copies``; none if this node is not a replica itself."""
+    if view.me < 0:
+        return []
+    me = view.nodes[view.me]
+    partition = view.partition_of(digest)
+    replicas = dict.fromkeys(node for n in copies for node in view.owners(partition, n))
+    return [node for node in replicas if node != me] if me in replicas else []

@@ -11,8 +11,9 @@ from sadik.comms.messages import Kind, decoded, encode
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import versions
-from sadik.node.keyspace import listing
-from sadik.node.keyspace.messages import BucketPage, ScanReply, ScanRequest
+from sadik.node.keyspace import cursors, local_scan
+from sadik.node.keyspace.listing import BucketPage
+from sadik.node.keyspace.messages import ScanReply, ScanRequest
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK
 from tests.features.keyspace.stories import write_keys
@@ -89,7 +90,7 @@ def test_a_node_that_holds_everything_asks_nobody() -> None:
 @pytest.mark.parametrize("bits", [4, 9, 44])
 def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also where several keys share a cursor: they are in the same page."""
-    monkeypatch.setattr(listing, "POSITION_BITS", bits)
+    monkeypatch.setattr(cursors, "POSITION_BITS", bits)
 
     async def scenario() -> None:
         async with Cluster(5, partitions=8) as cluster:
@@ -135,7 +136,7 @@ def test_long_keys_end_a_page_early() -> None:
             assert all(reply.ok for reply in replies)
             found = await pages(cluster, "n1", b"0", 1000)
             assert keys_of(found) == keys
-            assert max(sum(map(len, page.keys)) for page in found) <= listing.PAGE_BYTES + 30_003
+            assert max(sum(map(len, page.keys)) for page in found) <= local_scan.PAGE_BYTES + 30_003
 
     run(scenario())
 
@@ -253,7 +254,7 @@ def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
     bits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that rounds a cursor would walk in a circle. With ``bits`` 12 many keys share a cursor."""
-    monkeypatch.setattr(listing, "POSITION_BITS", bits)
+    monkeypatch.setattr(cursors, "POSITION_BITS", bits)
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -320,7 +321,7 @@ def test_dbsize_counts_a_key_once_however_many_replicas_it_has() -> None:
 def test_the_cursor_behind_the_last_one_is_refused() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
-            scan, end = cluster.node("n1").listing.page, 1 << listing.CURSOR_BITS
+            scan, end = cluster.node("n1").listing.page, 1 << cursors.CURSOR_BITS
             assert (await scan(b"0", end - 1, 1)).cursor == 0
             with pytest.raises(InvalidRequest, match="invalid cursor"):
                 await scan(b"0", end, 1)

@@ -79,7 +79,7 @@ async def test_a_hand_over_repairs_first_and_resumes_with_the_new_properties():
         await node.pauses.sync_metadata(BUCKET, one.names)
         await one.repair()
         one.node("n2").store.merge_items([item_of(1, version(b"v"))])
-        async with node.pauses.pause_and_replicate(PauseRequest(BUCKET, spared=("n3",)), ["n1"]):
+        async with node.pauses.pause_and_replicate(PauseRequest(BUCKET, unpaused=("n3",)), ["n1"]):
             assert (paused(one), one.values("n1", b"1")) == (["n1", "n2"], [b"v"])
             node.buckets.set_properties(BUCKET, BucketProperties(lww=True))
         assert paused(one) == []

@@ -85,7 +85,7 @@ async def test_the_first_ready_node_of_each_bucket_hands_it_over_for_all_ready_o
         assert [(req.bucket, " ".join(req.returning)) for _, req in node.begun] == expected.get(me, [])
         assert len({time for time, _ in node.begun}) <= 1
         for _, request in node.begun:
-            assert request.spared == (() if HOMES[request.bucket] else ("a1", "a2", "a3"))
+            assert request.unpaused == (() if HOMES[request.bucket] else ("a1", "a2", "a3"))
 
 
 @in_virtual_time

@@ -53,20 +53,20 @@ def hand_over(nodes, request=FAILBACK, name="n1"):
     return nodes.node(name).pauses.pause_and_replicate(request, request.returning)
 
 
-@pytest.mark.parametrize("spared", [(), ("n2", "n4")])
+@pytest.mark.parametrize("unpaused", [(), ("n2", "n4")])
 @in_virtual_time
-async def test_a_hand_over_pauses_and_unmarks_only_its_own_bucket_and_nodes(spared):
+async def test_a_hand_over_pauses_and_unmarks_only_its_own_bucket_and_nodes(unpaused):
     async with marked_cluster() as nodes:
         fence = nodes.node("n3").store.backdating.fence
-        async with hand_over(nodes, PauseRequest(b"jobs", returning=("n1",), spared=spared)):
-            assert (held(nodes), held(nodes, b"other")) == ([n for n in NAMES if n not in spared], [])
+        async with hand_over(nodes, PauseRequest(b"jobs", returning=("n1",), unpaused=unpaused)):
+            assert (held(nodes), held(nodes, b"other")) == ([n for n in NAMES if n not in unpaused], [])
             assert marked(nodes) == {"n1", "n2"}
         assert (held(nodes), marked(nodes, b"other")) == ([], {"n1", "n2"})
         assert [nodes.node(name).takeover.site_failover.marks[b"jobs"] for name in NAMES[2:]] == [
             ("n2",),
-            ("n1", "n2") if spared else ("n2",),
+            ("n1", "n2") if unpaused else ("n2",),
         ]
-        assert spared or nodes.node("n3").store.backdating.fence > fence
+        assert unpaused or nodes.node("n3").store.backdating.fence > fence
 
 
 @in_virtual_time

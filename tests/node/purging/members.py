@@ -48,7 +48,7 @@ class Member:
             store=self.store,
             hints=self.hints,
             exchange=self.exchange,
-            rebalancing=SimpleNamespace(is_cleaned_up=lambda: self.is_cleaned_up),
+            rebalancing=SimpleNamespace(ensure_cleaned_up=lambda: self.is_cleaned_up),
             barrier=self,
             has_cleared=lambda time_ms: self.has_cleared,
             sync=self.sync,

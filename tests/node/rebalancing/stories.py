@@ -69,7 +69,7 @@ class Takers:
             }:
                 return
             await asyncio.sleep(0.5)
-        raise AssertionError(f"never whole: {self.copies[name].progress}")
+        raise AssertionError(f"never whole: {self.copies[name].statistics}")
 
 
 async def fill(made: Cluster, keys: range, size: int = 10) -> None:

@@ -35,7 +35,7 @@ def test_keys_of_other_buckets_fill_a_page_too(monkeypatch: pytest.MonkeyPatch) 
             await fill(made, range(2))
             others = [(SET, b"%d" % key, b"") for key in range(300)]
             assert all(reply.ok for reply in await made.answer(made.submit("n1", others)))
-            source, after, pages = made.node("n1").copies, b"", 0
+            source, after, pages = made.node("n1").copy_source, b"", 0
             while page := source.page(CopyRequest(2, pack(range(16), 2), after)).last:
                 after, pages = page, pages + 1
             assert pages >= 300 // 10
@@ -54,7 +54,8 @@ def test_what_a_flush_hides_is_not_copied() -> None:
             assert node.buckets.retiring
             assert (await made.set("n1", b"new", b"new", w=2, bucket=TWO)).ok
             pages = [
-                made.node(name).copies.page(CopyRequest(2, pack(range(16), 2), b"")) for name in made.names
+                made.node(name).copy_source.page(CopyRequest(2, pack(range(16), 2), b""))
+                for name in made.names
             ]
             counts = [int.from_bytes(page.packet[:4], "little") for page in pages]
             assert sorted(counts) == [0, 1, 1]
@@ -84,7 +85,7 @@ def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
                 made.node(name).rebalancing_throttle.limit(10_000)
             await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(10))
-            assert not takers.copies["n3"].progress.errors
+            assert not takers.copies["n3"].statistics.errors
 
     run(scenario())
 
@@ -98,7 +99,7 @@ def test_retired_lives_of_a_bucket_are_not_sent() -> None:
             takers = Takers(made)
             await takers.fetch_partitions("n3")
             assert takers.asked
-            assert not takers.copies["n3"].progress.keys
+            assert not takers.copies["n3"].statistics.keys
 
     run(scenario())
 
@@ -123,7 +124,7 @@ def test_empty_partitions_fill_a_page_too(engine: str, monkeypatch: pytest.Monke
 
     async def scenario() -> None:
         async with Cluster(1, engine=engine) as made:
-            page = made.node("n1").copies.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
+            page = made.node("n1").copy_source.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
             # The next page begins with partition 4.
             assert page.last == b"\x3f" + b"\xff" * 15
 

@@ -24,7 +24,7 @@ def test_a_node_gets_all_that_the_old_replicas_hold() -> None:
             assert absent > KEYS // 5
             await takers.bring_all("n3")
             assert not missing(made, "n3")
-            progress = takers.copies["n3"].progress
+            progress = takers.copies["n3"].statistics
             assert progress.copied == progress.partitions == len(takers.sources("n3"))
             assert progress.keys == absent
             assert progress.bytes > 10 * absent
@@ -106,8 +106,8 @@ def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
             absent = missing(made, "n3")
             made.delay = lambda: 0.005
             bringing = asyncio.ensure_future(takers.fetch_partitions("n3"))
-            await made.wait_until(lambda: takers.copies["n3"].progress.keys > absent // 2)
-            before = takers.copies["n3"].progress.keys
+            await made.wait_until(lambda: takers.copies["n3"].statistics.keys > absent // 2)
+            before = takers.copies["n3"].statistics.keys
             made.crash("n3")
             await made.restart("n3")
             with pytest.raises(SadikError):
@@ -115,7 +115,7 @@ def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
             takers.equip("n3")
             await takers.bring_all("n3")
             assert not missing(made, "n3")
-            assert takers.copies["n3"].progress.keys <= absent - before + 100
+            assert takers.copies["n3"].statistics.keys <= absent - before + 100
 
     run(scenario())
 
@@ -134,9 +134,9 @@ def test_a_copy_goes_on_with_another_holder(monkeypatch: pytest.MonkeyPatch) -> 
             found = await bringing
             assert not missing(made, "n3")
             assert set(found.values()) <= {frozenset(), frozenset({NodeId("n1")})}
-            assert takers.copies["n3"].progress.errors
+            assert takers.copies["n3"].statistics.errors
             # No partition was begun anew.
-            assert takers.copies["n3"].progress.keys < 1.1 * KEYS / 2
+            assert takers.copies["n3"].statistics.keys < 1.1 * KEYS / 2
             await made.heal()
             await takers.bring_all("n3")
 

@@ -13,7 +13,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
-from sadik.node.rebalancing.copying import CopyProgress
+from sadik.node.rebalancing.copying import FetchStatistics
 from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
@@ -35,7 +35,7 @@ class Mover:
         self.present, self.silent, self.stored = {*self.state.layout.names}, set(), {}
         self.members = Mock(me=ME, state=self.state, present=lambda: self.present, linked=set)
         self.fetcher = Mock(
-            progress=CopyProgress(), fetch_partitions=AsyncMock(side_effect=self.fetch_partitions)
+            statistics=FetchStatistics(), fetch_partitions=AsyncMock(side_effect=self.fetch_partitions)
         )
         self.clean_up = AsyncMock(side_effect=lambda n, partitions, owners: partitions)
         self.buckets, self.sync_layout = BucketRegistry(MemoryEngine()), AsyncMock()
@@ -71,8 +71,8 @@ class Mover:
 
     async def fetch_partitions(self, version, n, sources, sites, neighbours):
         """Copy a partition of 1,000 bytes every second."""
-        for self.fetcher.progress.copied in range(1, len(sources) + 1):
-            self.fetcher.progress.bytes += 1000
+        for self.fetcher.statistics.copied in range(1, len(sources) + 1):
+            self.fetcher.statistics.bytes += 1000
             await pass_ms(1000)
         return {partition: {*nodes} - self.silent for partition, nodes in sources.items()}
 
@@ -84,7 +84,7 @@ class Mover:
 async def test_statistics_follow_the_copy_of_this_layout(monkeypatch):
     node = Mover(monkeypatch)
     node.service.limit(5000)
-    node.fetcher.progress.bytes = 77
+    node.fetcher.statistics.bytes = 77
     await pass_ms(1)
     node.commit()
     await pass_ms(3500)
@@ -92,7 +92,7 @@ async def test_statistics_follow_the_copy_of_this_layout(monkeypatch):
     assert (now.partitions_done, now.partitions_total, now.bytes, now.bytes_total) == (4, 8, 4000, 8000)
     assert (now.partition_bytes, now.bytes_per_second_max, node.reports_whole()) == (1000, 5000, False)
     assert now.bytes_per_second > 0
-    node.fetcher.progress.errors.append("n001: no link")
+    node.fetcher.statistics.errors.append("n001: no link")
     await pass_ms(4600)
     now = node.service.statistics()
     assert (now.bytes_per_second, now.error, node.reports_whole()) == (0, "n001: no link", True)
@@ -118,7 +118,7 @@ async def test_a_new_layout_ends_the_copy(monkeypatch):
     node.state.advance()
     node.show()
     await pass_ms(5000)
-    assert (node.fetcher.progress.copied, node.service.statistics().partitions_done) == (2, 8)
+    assert (node.fetcher.statistics.copied, node.service.statistics().partitions_done) == (2, 8)
 
 
 @pytest.mark.parametrize(
@@ -171,6 +171,6 @@ async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(mon
     assert (node.reports_whole(), node.clean_up.called) == (False, False)
     node.clean_up.side_effect = [[], range(8)]
     for _ in range(2):
-        assert not node.service.is_cleaned_up()
+        assert not node.service.ensure_cleaned_up()
         await pass_ms(600)
-    assert node.service.is_cleaned_up()
+    assert node.service.ensure_cleaned_up()

@@ -13,8 +13,8 @@ from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.rebalancing.copy_messages import CopyPage, CopyRequest
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.refills import Refill
-from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
 from sadik.node.repair.anti_entropy.messages import pack, unpack
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from tests.network import run
 from tests.node.exchange_sides import BUCKET, Side, Talk, name_of, one
 

@@ -11,11 +11,9 @@ import pytest
 from sadik.errors import ProtocolError
 from sadik.kernels import replica
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.comparison import (
-    ExchangeProgress,
-    MerkleComparison,
-    read_page,
-)
+from sadik.node.repair.anti_entropy.comparison import MerkleComparison
+from sadik.node.repair.anti_entropy.replies import read_page
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.oversized import OversizedSets
 from tests.network import in_virtual_time, run
 from tests.node.exchange_sides import BUCKET, STAMP, ExchangeCluster, Side, address, name_of, one

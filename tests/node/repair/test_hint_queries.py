@@ -34,7 +34,7 @@ def test_the_elements_of_a_key_leave_out_void_and_unreadable_hints(store, engine
     assert store.elements(key_of(1)) == {key: (name, stored) for key, name, stored in elements}
     store.is_void = lambda owner, name: name == elements[0][1]
     assert store.sets_for([elements[0][0], key_of(1)]) == [b"", set_of(1)]
-    store.on_sets_lost.subscribe(on_lost := Mock())
+    store.on_sets_removed.subscribe(on_lost := Mock())
     (hint_digest,) = [
         hint.hint_digest for hint in take_all(store, B, page=256) if hint.name == elements[1][1]
     ]

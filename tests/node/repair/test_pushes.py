@@ -13,7 +13,7 @@ from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import packets, replica
 from sadik.node.repair.anti_entropy.messages import DIFFERENT, EQUAL, Flags, decode_exchange_request
-from sadik.node.repair.pushes import push, push_missed
+from sadik.node.repair.pushes import push, push_hints
 from tests.node.exchange_sides import address, name_of, one
 
 NODE = NodeId("far")
@@ -72,6 +72,6 @@ def test_nothing_to_push_is_refused() -> None:
 )
 def test_far_node_gets_what_it_lacks(site: str, flags: Flags | None, sent: list[int]) -> None:
     peer = Peer(bytes((replica.LIMIT,)) * len(sent), flags=flags)
-    statuses = asyncio.run(push_missed(peer, view(site), NODE, ITEMS))  # type: ignore[arg-type]
+    statuses = asyncio.run(push_hints(peer, view(site), NODE, ITEMS))  # type: ignore[arg-type]
     assert peer.sent == [ITEMS[number][1] for number in sent]
     assert [number for number, status in enumerate(statuses) if status] == sent

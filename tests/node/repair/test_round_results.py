@@ -10,7 +10,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.repair.anti_entropy.rounds import shared_partitions
+from sadik.node.repair.anti_entropy.partners import shared_partitions
 from sadik.node.throttle import Throttle
 from tests.members.layouts import layout_of, nodes_of
 from tests.network import in_virtual_time, pass_ms
@@ -157,9 +157,9 @@ def test_two_of_three_sites_compare_each_partition_once(down):
         p
         for view in views
         for far in {"n001", "n004"} & up
-        for p in shared_partitions(view, far, n, whole=False)
+        for p in shared_partitions(view, far, n, once_per_site=True)
     ]
-    assert sorted(shared) == shared_partitions(views[0], "n003", n, whole=False) == list(range(16))
+    assert sorted(shared) == shared_partitions(views[0], "n003", n, once_per_site=True) == list(range(16))
     assert shared_partitions(views[0], "n001", n) == list(range(16))
 
 

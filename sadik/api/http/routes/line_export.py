@@ -29,7 +29,8 @@ from sadik.commands.execution.sibling_values import Entries, SiblingValues
 from sadik.errors import LimitReached, SadikError
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.keyspace.listing import BucketLister, cursor_at, position_of
+from sadik.node.keyspace.cursors import cursor_at, position_of
+from sadik.node.keyspace.listing import BucketLister
 from sadik.node.keyspace.pauses import being_converted
 from sadik.node.quorums.options import RequestOptions
 

@@ -14,7 +14,7 @@ from sadik.commands.core.values import Reply, Status, unwrapped
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.buckets.key_placement import DATABASES
-from sadik.node.keyspace.listing import CURSOR_BITS
+from sadik.node.keyspace.cursors import CURSOR_BITS
 
 SCAN_COUNT_DEFAULT: Final = 10
 SCAN_COUNT_MAX: Final = 10_000

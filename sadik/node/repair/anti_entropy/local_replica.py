@@ -10,7 +10,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import groupby
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sadik.kernels import versions
 from sadik.kernels.buffers import Hasher
@@ -30,23 +30,34 @@ WithoutPurgeable = Callable[[bytes, bytes, bool], bytes]
 class KeyState(NamedTuple):
     """One replica's present state of a key, for an exchange.
 
+    Replicas compare ``pruned``, so that they match even if only one of them has purged a tombstone. They send
+    ``full``, because such a tombstone may still delete a value at the receiver.
+
     Attributes:
-        name: Empty when nothing is stored, or nothing that can be read.
-        stored: The version set without collectable garbage, which both sides compare. It is ``b""`` for an
-            absent key, and None if the record is unreadable or may have been in a lost region of the log.
-        whole: The whole version set, which is sent if the sides differ. Its garbage may cover an old value
-            that the other side still has.
-        listed: Fingerprint of all that is stored, as in trees and listings.
-        space: The engine's label for the bucket of an unreadable record, if it is known; otherwise 0.
-        has_changed: The peer's key has changed since it was listed.
+        name: Empty if the key is absent or unreadable.
+        pruned: The version set without purgeable tombstones and expired values; ``b""`` for an absent key.
+            None if the record is unreadable, or may have been in a lost region of the log.
+        full: The version set as the engine stores it; ``b""`` if the key is absent or unreadable.
+        fingerprint: Only for the local replica: the fingerprint of ``full``, as in trees and listings.
+        space: Only for the local replica: the space of an unreadable record, or 0 if that is unknown.
+        has_changed: Only for the peer: its key has changed since it was listed.
     """
 
     name: bytes
-    stored: bytes | None
-    listed: int = 0
+    pruned: bytes | None
+    full: bytes = b""
+    fingerprint: int = 0
     space: int = 0
-    whole: bytes = b""
     has_changed: bool = False
+
+    @property
+    def is_readable(self) -> bool:
+        """True also for a key that is known to be absent."""
+        return self.pruned is not None
+
+
+UNREADABLE_KEY: Final = KeyState(name=b"", pruned=None)
+_ABSENT_KEY: Final = KeyState(name=b"", pruned=b"")
 
 
 class LocalReplica:
@@ -80,22 +91,29 @@ class LocalReplica:
         self.trees = trees
         self.bits = trees.partition_bits + trees.leaf_bits
         self.merge = merge
-        self.without_purgeable = without_purgeable
+        self._without_purgeable = without_purgeable
         self._buckets = buckets
+
+    def prune(self, name: bytes, version_set: bytes, *, by_age: bool = False) -> bytes:
+        """Strip the purgeable tombstones from a version set. ``by_age`` purges as if no node were down."""
+        return self._without_purgeable(name, version_set, by_age)
 
     def read_key(self, digest: bytes) -> KeyState:
         """Read one key. A record from before its bucket's last flush counts as absent."""
         after, _ = digest_range(int.from_bytes(digest, "big"), 8 * DIGEST_BYTES)
         for entry in self.engine.scan(after, digest, 1):
             if entry.value is None:
-                return KeyState(b"", None, space=entry.space)
+                return UNREADABLE_KEY._replace(space=entry.space)
             # `covered_bucket` is None for the records that trees omit: flushed and strongly consistent ones.
             if covered_bucket(entry, self._buckets) is not None:
-                listed = versions.fingerprint(digest, entry.value)
-                without_garbage = self.without_purgeable(entry.name, entry.value, False)
-                return KeyState(entry.name, without_garbage, listed, whole=bytes(entry.value))
+                return KeyState(
+                    entry.name,
+                    pruned=self.prune(entry.name, entry.value),
+                    full=bytes(entry.value),
+                    fingerprint=versions.fingerprint(digest, entry.value),
+                )
         # After the loss of a log region, an absent key may have been in it, and counts as unreadable.
-        return KeyState(b"", None if self.engine.in_doubt else b"")
+        return UNREADABLE_KEY if self.engine.in_doubt else _ABSENT_KEY
 
     def unreadable_partitions(self) -> Container[int]:
         """Partitions in which this node may have held more than it can read now.
@@ -108,14 +126,14 @@ class LocalReplica:
         known = self.trees.unreadable.items()
         return {self.trees.partition_of(digest) for digest, is_lost in known if not is_lost}
 
-    def matches_peer(self, local: KeyState, peer_set: bytes | None) -> bool:
-        """Whether the peer has the same version set, or the same one after garbage collection by age.
+    def matches_peer(self, local: KeyState, peer_pruned: bytes | None) -> bool:
+        """Return True if the peer has the same version set, or the same one after purging by age.
 
         The peer may have collected tombstones that this node must keep while some node is down.
         """
-        if not local.stored or local.stored == peer_set:
-            return local.stored == (peer_set or b"")
-        return self.without_purgeable(local.name, local.stored, True) == peer_set
+        if not local.pruned or local.pruned == peer_pruned:
+            return local.pruned == (peer_pruned or b"")
+        return self.prune(local.name, local.pruned, by_age=True) == peer_pruned
 
     def list_keys(self, n: Copies, leaves: Sequence[int], after: bytes) -> Listing:
         """A page of the keys of buckets with property ``n`` in some leaves.
@@ -130,8 +148,8 @@ class LocalReplica:
         fingerprints = array("Q")
         keys_left, bytes_left = PAGE_KEYS_MAX, PAGE_BYTES_MAX
         wanted = frozenset(leaves)
-        rest = 8 * DIGEST_BYTES - self.bits
-        for first, stop in self._runs(n, leaves):
+        shift = 8 * DIGEST_BYTES - self.bits
+        for first, stop in self._scan_ranges(n, leaves):
             start, end = digest_range(first, self.bits, stop)
             if end <= after:
                 continue
@@ -150,7 +168,7 @@ class LocalReplica:
                     if bucket is None or bucket.properties.n != n or entry.value is None:
                         continue
                     fingerprint = versions.fingerprint(entry.digest, entry.value)
-                    leaf = int.from_bytes(entry.digest, "big") >> rest
+                    leaf = int.from_bytes(entry.digest, "big") >> shift
                     totals[leaf] = totals.get(leaf, 0) + fingerprint
                     # The fingerprint is 0 for a set with only clock entries, which equals an absent key.
                     if fingerprint and leaf in wanted:
@@ -161,7 +179,7 @@ class LocalReplica:
                 return Listing(b"".join(digests), fingerprints.tobytes(), at)
         return Listing(b"".join(digests), fingerprints.tobytes(), b"")
 
-    def _runs(self, n: Copies, leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
+    def _scan_ranges(self, n: Copies, leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
         """Group leaves into ranges (first, stop) to scan. No range crosses a partition's border.
 
         A range includes empty leaves between the wanted ones, because a call of the engine costs more than
@@ -181,10 +199,12 @@ class LocalReplica:
 
     def _correct(self, n: Copies, after: bytes, last: bytes, totals: dict[int, int]) -> None:
         """Correct the leaves that lie wholly in the scanned range (``after``, ``last``] by their totals."""
-        rest = 8 * DIGEST_BYTES - self.bits
+        shift = 8 * DIGEST_BYTES - self.bits
+        # `after` is exclusive, except that b"" includes the digest 0.
+        lowest = int.from_bytes(after, "big") + 1 if after else 0
         # Round the start of the range up to a whole leaf, and its end down.
-        first = -(-(int.from_bytes(after, "big") + bool(after)) >> rest)
-        stop = (int.from_bytes(last, "big") + 1) >> rest
+        first = (lowest + (1 << shift) - 1) >> shift
+        stop = (int.from_bytes(last, "big") + 1) >> shift
         if first < stop and self.trees.are_built:
             width = 1 << self.trees.leaf_bits
             sums = self.trees.sums(n, first // width)[first % width :]

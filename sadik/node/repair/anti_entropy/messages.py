@@ -1,10 +1,13 @@
 """The messages of an anti-entropy exchange (the payloads of EXCHANGE calls), and their size limits.
 
-The initiator (``comparison.py``) sends requests, and the responder (``responder.py``) replies
-without keeping state. A request is MessagePack ``[tag, fields...]``. Numbers in packed fields are
-little-endian, digests have 16 bytes, and fingerprints (hashes of version sets) are uint64. Tree nodes and
-leaves are numbered over all partitions, as ``partition * width(level) + node``, so a leaf's number is the
-leading bits of its keys' digests.
+The *initiator* (``comparison.py``) sends requests, and the *responder* (``responder.py``) replies without
+keeping state. ``Same`` is no part of an exchange: hinted handoff (``../pushes.py``) and the cleanup after
+rebalancing send it, to learn which keys they need not push.
+
+A request is MessagePack ``[tag, fields...]``. Numbers in packed fields are little-endian, digests have 16
+bytes, and fingerprints (hashes of version sets) are uint64. Tree nodes and leaves are numbered over all
+partitions, as ``partition * width(level) + node``, so a leaf's number is the leading bits of its keys'
+digests.
 
 =========  ===========================================  =====================================================
 request    asks                                         reply
@@ -41,18 +44,25 @@ NODES_MAX: Final = 1024
 """The most inner tree nodes in a request. That covers a group of partitions, in replies of 512 KiB."""
 LEAVES_MAX: Final = 1024
 PAGE_KEYS_MAX: Final = 256
-"""The most keys in a listing, which takes 1 to 2 ms. Each call of the engine counts as a key, too."""
+"""The most keys in a listing, which takes 1 to 2 ms. Each engine scan also uses up one of them."""
 PAGE_BYTES_MAX: Final = 1 << 20
 """The most bytes of version sets read for a listing or sent in a reply. A larger set is sent alone."""
 SETS_KEYS_MAX: Final = 64
 SAME_KEYS_MAX: Final = 1024
 
-# The status of a partition or key at the responder.
+# The widths of packed numbers in bytes, for `pack` and `unpack`.
+UINT16: Final = 2
+UINT32: Final = 4
+UINT64: Final = 8
+
+# The statuses of a partition or key at the responder. These two apply to both.
 EQUAL: Final = 0
 DIFFERENT: Final = 1
-UNBUILT: Final = 2  # The partition's trees are still being built.
-CHANGED: Final = 2  # The key differs, and has changed since it was listed.
-UNREADABLE: Final = 3  # The key's record cannot be read.
+# Only for a partition (`Flags`).
+UNBUILT: Final = 2  # Its trees are still being built.
+# Only for a key (`Items`).
+CHANGED: Final = 2  # It differs, and has changed since it was listed.
+UNREADABLE: Final = 3  # Its record cannot be read.
 
 BucketCopies = (
     Annotated[int, msgspec.Meta(ge=1, le=COPIES_MAX)] | Annotated[str, msgspec.Meta(max_length=2048)]
@@ -66,7 +76,7 @@ class Begin(Packed, tag=1, frozen=True):
     """Opens an exchange. The responder refuses unless both fields equal its own.
 
     Attributes:
-        layout: The sender's ``Layout.mark``.
+        layout: The initiator's ``Layout.mark``.
         buckets: A digest of the bucket metadata: all buckets with their properties and flush timestamps.
     """
 
@@ -75,7 +85,7 @@ class Begin(Packed, tag=1, frozen=True):
 
 
 class Roots(Packed, tag=2, frozen=True):
-    """Asks whether the receiver has these roots, 16 bytes each. Partitions are uint16, ascending."""
+    """Asks whether the responder has these roots, 16 bytes each. Partitions are uint16, ascending."""
 
     layout: int
     n: BucketCopies
@@ -103,7 +113,7 @@ class Sets(Packed, tag=5, frozen=True):
     """Asks for the responder's version sets of those ``digests`` on which the two nodes differ.
 
     Attributes:
-        fingerprints: The sender's current fingerprint of each key, without collectable garbage.
+        fingerprints: The initiator's current fingerprint of each key, without purgeable tombstones.
         listed: The responder's fingerprint of each key in its earlier ``Listing``. A key that has changed
             since then is reported as CHANGED.
     """
@@ -114,7 +124,7 @@ class Sets(Packed, tag=5, frozen=True):
 
 
 class Same(Packed, tag=6, frozen=True):
-    """Asks whether the receiver's version sets of some keys have these fingerprints, uint64 each."""
+    """Asks whether the responder's version sets of some keys have these fingerprints, uint64 each."""
 
     layout: int
     digests: bytes
@@ -125,10 +135,10 @@ ExchangeRequest = Begin | Roots | Nodes | Keys | Sets | Same
 
 
 class Begun(Packed, frozen=True):
-    """The reply to ``Begin``: each N for which the sender has trees, or a refusal."""
+    """The reply to ``Begin``: each N for which the responder has trees, or a refusal."""
 
     refusal: str
-    counts: list[BucketCopies]
+    replication_factors: list[BucketCopies]
 
 
 class Flags(Packed, frozen=True):
@@ -137,8 +147,8 @@ class Flags(Packed, frozen=True):
     A partition is EQUAL, DIFFERENT or UNBUILT. A key is EQUAL or not, and only the first keys may be
     answered.
 
-    ``unreadable`` lists the partitions (uint16 each) in which the sender has unreadable records. It may have
-    held more there than its trees show.
+    ``unreadable`` lists the partitions (uint16 each) in which the responder has unreadable records. It may
+    have held more there than its trees show.
     """
 
     refusal: str
@@ -214,7 +224,7 @@ def split(packed: bytes, size: int) -> list[bytes]:
 
 
 def unpack(packed: bytes, size: int) -> list[int]:
-    """The numbers of a packed array, of 2, 4 or 8 bytes each. Raises as ``split``."""
+    """The numbers of a packed array, of ``size`` bytes each. Raises as ``split``."""
     if len(packed) % size:
         raise ProtocolError(f"invalid array length: {len(packed)} bytes is not a multiple of {size}")
     numbers: list[int] = np.frombuffer(packed, dtype=f"<u{size}").tolist()

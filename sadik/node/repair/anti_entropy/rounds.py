@@ -8,12 +8,15 @@ site first, followed by the repair of this node's unreadable records.
 pushes the version sets that the peer lacks. This module also receives the peers' calls, and passes them to
 ``responder.py``. All messages use the bulk lane, and both sides are throttled in favour of clients.
 
-**States.** A node runs one round at a time. There are two kinds:
+**States.** A node runs one round at a time, of one of three kinds (``RoundKind``):
 
-* In a *periodic* round the node with the smaller id initiates, so each pair compares once. Between two sites
+* In a PERIODIC round the node with the smaller id initiates, so each pair compares once. Between two sites
   only one replica of each site compares a partition. The others get the differences within their site.
-* A *full* round compares all shared partitions with all peers. It runs on request, after hints were lost, and
-  while this node is incomplete. With ``interval_ms=0``, the third case below starts no round by itself.
+* A round AFTER_LOST_HINTS compares all shared partitions with all peers.
+* An URGENT round does so too, or compares one partition with all peers. It runs on request, and while this
+  node is incomplete. With ``interval_ms=0``, the third case below starts no round by itself.
+
+A round is *full* if it compares all shared partitions with all peers.
 
 A node is *incomplete* in three cases:
 
@@ -26,7 +29,7 @@ A node is *incomplete* in three cases:
 * A node becomes complete only after a full round without errors.
 * Repairs only merge version sets, so an exchange may stop at any point, and never undoes a newer write.
 * Two nodes are compared only while they have the same layout and bucket metadata.
-* A round that is not requested skips a live peer for which hints wait, because these bring the same writes.
+* Only an URGENT round includes a live peer for which hints wait, because these bring the same writes.
 """
 
 from __future__ import annotations
@@ -34,11 +37,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import replace
+from enum import Enum, auto
 from functools import partial
-from typing import Final
-
-import numpy as np
+from typing import Final, NamedTuple
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
@@ -52,17 +54,13 @@ from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.data.items import Item
-from sadik.node.quorums import selection
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.comparison import (
-    ExchangeProgress,
-    MerkleComparison,
-    PageCopier,
-    wait_for_flushes,
-)
+from sadik.node.repair.anti_entropy.comparison import MerkleComparison, PageCopier, wait_for_flushes
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin
+from sadik.node.repair.anti_entropy.partners import nearest_first, shared_partitions
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
+from sadik.node.repair.anti_entropy.statistics import ExchangeProgress, ExchangeStatistics
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.unreadable_records import UnreadableRecords
 from sadik.node.throttle import Throttle
@@ -86,18 +84,21 @@ _GAP_MS: Final = 10_000
 """The longest wait between the rounds of a node that lacks some records (``AntiEntropy.note_gap``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExchangeStatistics:
-    """A snapshot of one node's anti-entropy rounds."""
+class RoundKind(Enum):
+    """The kinds of round, which the module docstring describes."""
 
-    running: bool  # A round is running or requested.
-    peer: str  # The node that is compared with at the moment, or empty.
-    round: ExchangeProgress  # The counts of the current or last round.
-    total: ExchangeProgress  # Since the start.
-    rounds: int  # Finished.
-    exchanges: int  # An exchange is the part of a round with one peer.
-    failures: int  # Exchanges that have failed.
-    errors: tuple[str, ...]  # The first few reasons why this round's exchanges have failed.
+    PERIODIC = auto()
+    AFTER_LOST_HINTS = auto()
+    URGENT = auto()
+
+
+class _RoundStart(NamedTuple):
+    """The view and the node's counters at the start of a round."""
+
+    view: View | None
+    hint_losses: int
+    gaps: int
+    failures: int
 
 
 class AntiEntropy(BackgroundWorker):
@@ -119,11 +120,11 @@ class AntiEntropy(BackgroundWorker):
         rounds_begun: The number of the last round that has begun.
         full_rounds: The count of full rounds that have reached every node of the layout. Purging by age needs
             one if rounds are manual.
-        last_round_with_live_peers: The number of the last requested round that has compared all shared
+        last_round_with_live_peers: The number of the last URGENT round that has compared all shared
             partitions with every live node.
-        last_complete_round: The number of the last round that has skipped no key, and no live peer with which
-            this node has to initiate. A periodic round qualifies, although it leaves out the peers with
-            smaller ids: tombstone purging waits for such a round at every node, which covers each pair.
+        last_complete_round: The number of the last round that counts for a purge proof: it has skipped no
+            key, and no live peer with which this node has to initiate. A periodic round qualifies although
+            it leaves out the peers with smaller ids, because a proof waits for such a round at every node.
         merges_busy_keys: Rounds also merge the keys that clients are writing to. Tombstone purging sets this.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
@@ -176,21 +177,28 @@ class AntiEntropy(BackgroundWorker):
         # `_errors` has this round's failures, and also the nodes that a full round has skipped. `_failures`
         # counts only failures. `_record_failure_of` updates both, and any new kind of failure must use it.
         self._errors: list[str] = []
-        self._rounds = self._exchanges = self._failures = self.full_rounds = 0
-        self.rounds_begun = self.last_complete_round = self.last_round_with_live_peers = (
-            self._rounds_when_empty
-        ) = 0
-        self._is_empty = self.merges_busy_keys = False
+        self._failures = self._exchanges = 0
+        self.rounds_begun = self._rounds_finished = 0
+        # The results of rounds, which only `_record_results` sets.
+        self.full_rounds = 0
+        self.last_round_with_live_peers = 0
+        self.last_complete_round = 0
+        self._is_empty = False
+        # `_rounds_finished` when `is_empty` last changed, for the backoff.
+        self._rounds_when_empty = 0
         self.on_empty: Listeners[[bool]] = Listeners()
-        self.refill, self.accept_lost_regions = refill, accept_lost_regions
-        # `HintStore.losses` as of the last full round; the number of `note_gap` calls; and that number as of
-        # the last full round.
-        self._losses_repaired = self._gaps = self._gaps_filled = 0
+        self.merges_busy_keys = False
+        self.refill = refill
+        self.accept_lost_regions = accept_lost_regions
+        # `HintStore.losses` as of the start of the last successful full round.
+        self._losses_repaired = 0
+        # The number of `note_gap` calls, and that number as of the start of the last successful full round.
+        self._gaps = self._gaps_filled = 0
         self._gap_buckets: set[bytes] = set()
         # When the round last resumed after a wait. The time since then counts as work for the throttle.
         self._resumed_ns = 0
-        # When the current round began, if it is a requested round of all partitions.
-        self._requested_ns: int | None = None
+        # When the current round began, if it is an URGENT round of all partitions.
+        self._urgent_since_ns: int | None = None
         self._copies = copies
         peers.serve(Kind.EXCHANGE, self._answer)
 
@@ -200,21 +208,22 @@ class AntiEntropy(BackgroundWorker):
 
     @property
     def is_empty(self) -> bool:
-        """Whether this node has started without the data that the layout assigns to it.
+        """True if this node has started without the data that the layout assigns to it.
 
-        Such a node runs anti-entropy with all peers until one round has fetched everything.
+        It stays True until a full round has succeeded, even if the node has records again.
         """
         return self._is_empty
 
     @is_empty.setter
     def is_empty(self, is_empty: bool) -> None:
         if is_empty != self._is_empty:
-            self._is_empty, self._rounds_when_empty = is_empty, self._rounds
+            self._is_empty = is_empty
+            self._rounds_when_empty = self._rounds_finished
             self.on_empty(is_empty)
 
     @property
     def is_complete(self) -> bool:
-        """Whether this node has no known loss of data. Writes that wait as hints do not count."""
+        """True if this node has no known loss of data. Writes that wait as hints do not count."""
         return not (self._lacks_data or self._local_replica.engine.in_doubt)
 
     @property
@@ -292,8 +301,8 @@ class AntiEntropy(BackgroundWorker):
             running=self._running or bool(self._requests),
             peer=self._peer,
             round=replace(self._round),
-            total=_sum(self._total, self._round),
-            rounds=self._rounds,
+            total=self._total + self._round,
+            rounds=self._rounds_finished,
             exchanges=self._exchanges,
             failures=self._failures,
             errors=tuple(self._errors),
@@ -301,7 +310,7 @@ class AntiEntropy(BackgroundWorker):
 
     def progress(self) -> list[WorkProgress]:
         """The progress of a refill, or of a repair that an operator has asked for."""
-        view, began_ns = self._view, self._requested_ns
+        view, began_ns = self._view, self._urgent_since_ns
         if view is None or began_ns is None or not self._running:
             return []
         # The refill of an empty node gets nearly all keys from the first replica of each partition.
@@ -330,95 +339,107 @@ class AntiEntropy(BackgroundWorker):
             jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
             if self.is_empty:
-                pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds - self._rounds_when_empty, 16))
+                pause_ms = min(
+                    pause_ms, _EMPTY_MS << min(self._rounds_finished - self._rounds_when_empty, 16)
+                )
             elif self._lacks_data:
                 pause_ms = min(pause_ms, _GAP_MS)
             await woken(self._wake, pause_ms / 1000 * jitter)
             self._wake.clear()
-            lost = self._hints.losses != self._losses_repaired
-            if not self._requests and (self._interval_ms or lost or self._lacks_data):
-                await self._run_round(None, requested=not self.is_complete, all_peers=lost)
+            if not self._requests and (kind := self._due_round()) is not None:
+                await self._run_round(kind)
             while self._requests:
                 self._wake.clear()
-                await self._run_round(self._requests.pop(0), requested=True)
+                await self._run_round(RoundKind.URGENT, self._requests.pop(0))
 
-    async def _run_round(self, partition: int | None, *, requested: bool, all_peers: bool = False) -> None:
+    def _due_round(self) -> RoundKind | None:
+        """Return the kind of round that should run without a request, if any."""
+        has_lost_hints = self._hints.losses != self._losses_repaired
+        if not (self._interval_ms or has_lost_hints or self._lacks_data):
+            return None
+        if not self.is_complete:
+            return RoundKind.URGENT
+        return RoundKind.AFTER_LOST_HINTS if has_lost_hints else RoundKind.PERIODIC
+
+    async def _run_round(self, kind: RoundKind, partition: int | None = None) -> None:
         """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
 
         Args:
             partition: The only partition to compare, or None for all.
-            requested: Include the peers for which hints are waiting. It implies ``all_peers``.
-            all_peers: Include the peers with smaller ids too, and compare all shared partitions with remote
-                sites.
         """
         self._running = True
-        self._total = _sum(self._total, self._round)
+        self._total += self._round
         self._round = ExchangeProgress()
         self._errors = []
         self._resumed_ns = self._clock.monotonic_ns()
-        self._requested_ns = self._resumed_ns if requested and partition is None else None
-        all_peers |= requested
-        # The round repairs only the losses from before its start. A later one may affect keys that it has
-        # already compared.
-        losses, gaps, failures = self._hints.losses, self._gaps, self._failures
-        view = self._view
+        self._urgent_since_ns = self._resumed_ns if kind is RoundKind.URGENT and partition is None else None
+        start = _RoundStart(self._view, self._hints.losses, self._gaps, self._failures)
         self.rounds_begun += 1
-        has_skipped_no_peer = partition is None and view is not None
-        down = () if view is None else view.down
         try:
-            for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
-                if node == self._me or not (all_peers or node > self._me):
-                    continue
-                if requested or node not in self._hints.waiting or node in down:
-                    await self._exchange(node, partition, all_peers=all_peers)
-                    continue
-                has_skipped_no_peer = False
-                if all_peers:
-                    self._note_error(node, "skipped, because hinted handoff to it is in progress")
-            await self._record_failure_of(
-                self._me, self._repair_unreadable(is_full_round=all_peers and partition is None)
-            )
-            self._rounds += 1
-            # The three results below are independent, and a failed exchange or an unbuilt tree prevents each.
-            # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
-            # while B is down, B may have the only copy of a write that A and B had acknowledged.
-            if all_peers and partition is None and not self._errors and not self._round.unbuilt:
-                self.full_rounds += 1
-                # The node stops being empty, unless `note_gap` was called during the round. A second drop of
-                # the caches, for example, removes records that the round has already fetched.
-                self.is_empty &= gaps != self._gaps
-                self._losses_repaired, self._gaps_filled = losses, gaps
-                if gaps == self._gaps:
-                    self._gap_buckets.clear()
-            # 2. This node has all that the live nodes have (`has_caught_up`). Nodes that are down are in
-            # `_errors`, but are no failures.
-            if requested and partition is None and failures == self._failures and not self._round.unbuilt:
-                self.last_round_with_live_peers = self.rounds_begun
-            # 3. The round counts for a purge proof, so it must have skipped no key. If a replica has missed a
-            # delete and that key was skipped, its value would return once the tombstone is purged. A new view
-            # may have brought a replica that this round has left out.
-            if (
-                has_skipped_no_peer
-                and view is self._view
-                and failures == self._failures
-                and not self._has_skipped_keys()
-            ):
-                self.last_complete_round = self.rounds_begun
+            skipped = await self._exchange_with_peers(kind, partition)
+            is_full_round = kind is not RoundKind.PERIODIC and partition is None
+            await self._record_failure_of(self._me, self._repair_unreadable(is_full_round=is_full_round))
+            self._rounds_finished += 1
+            if partition is None and self._failures == start.failures and not self._round.unbuilt:
+                self._record_results(kind, start, has_skipped_peers=bool(skipped))
         finally:
             self._running = False
             self._peer = ""
 
+    async def _exchange_with_peers(self, kind: RoundKind, partition: int | None) -> list[NodeId]:
+        """Run the exchanges of a round. Returns the live peers that were skipped because of their hints."""
+        view = self._view
+        skipped: list[NodeId] = []
+        # A node outside the layout has no data to repair, so its round succeeds. If it joins, rebalancing
+        # brings its partitions.
+        if view is None or view.me < 0:
+            return skipped
+        all_peers = kind is not RoundKind.PERIODIC
+        for node in nearest_first(view):
+            if node == self._me or (node < self._me and not all_peers):
+                continue
+            is_getting_hints = node in self._hints.waiting and node not in view.down
+            if is_getting_hints and kind is not RoundKind.URGENT:
+                skipped.append(node)
+                if all_peers:
+                    self._note_error(node, "skipped, because hinted handoff to it is in progress")
+            else:
+                await self._exchange(node, partition, all_peers=all_peers)
+        return skipped
+
+    def _record_results(self, kind: RoundKind, start: _RoundStart, *, has_skipped_peers: bool) -> None:
+        """Record the three independent results of a round of all partitions that had no failure."""
+        # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
+        # while B is down, B may have the only copy of a write that A and B had acknowledged.
+        if kind is not RoundKind.PERIODIC and not self._errors:
+            self.full_rounds += 1
+            # The round repairs only the losses from before its start. A later one, such as a second drop of
+            # the caches, may remove records that the round has already fetched.
+            if self._gaps == start.gaps:
+                self.is_empty = False
+                self._gap_buckets.clear()
+            self._losses_repaired = start.hint_losses
+            self._gaps_filled = start.gaps
+        # 2. This node has all that the live nodes have (`has_caught_up`). Nodes that are down are in
+        # `_errors`, but are no failures.
+        if kind is RoundKind.URGENT:
+            self.last_round_with_live_peers = self.rounds_begun
+        # 3. The round counts for a purge proof, so it must have skipped no key. If a replica has missed a
+        # delete and that key was skipped, its value would return once the tombstone is purged. A new view
+        # may have brought a replica that this round has left out.
+        is_same_view = start.view is not None and start.view is self._view
+        if is_same_view and not has_skipped_peers and not self._has_skipped_keys():
+            self.last_complete_round = self.rounds_begun
+
     def _has_skipped_keys(self) -> bool:
-        """Whether this round has left out some keys, or this node has data that it must still repair.
+        """Return True if this round has left out some keys, or this node must still repair some data.
 
         ``keys_moving`` were skipped because clients were writing them on both nodes. ``keys_refused`` were
         rejected by a merge, or exceed a message.
         """
-        progress = self._round
-        # True in `unreadable` marks a record that is corrupt here and on no other replica. No round can
-        # repair it, so waiting for it would stop tombstone purging for good.
-        is_repaired = self.is_complete and all(self._local_replica.trees.unreadable.values())
-        return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_repaired)
+        if self._round.keys_moving or self._round.keys_refused:
+            return True
+        return not self.is_complete or self._unreadable.has_repairable()
 
     async def _repair_unreadable(self, *, is_full_round: bool) -> None:
         """Repair this node's unreadable records, or accept their loss.
@@ -456,7 +477,9 @@ class AntiEntropy(BackgroundWorker):
             MerkleComparison,
             self._local_replica,
             shared=lambda n: [
-                p for p in shared_partitions(view, node, n, whole=all_peers) if partition in (None, p)
+                p
+                for p in shared_partitions(view, node, n, once_per_site=not all_peers)
+                if partition in (None, p)
             ],
             progress=self._round,
             call=partial(self._call, node, layout=view.layout.mark),
@@ -483,6 +506,7 @@ class AntiEntropy(BackgroundWorker):
                 await comparison(begin=self.begin()).run()
                 return
             except Unavailable as error:
+                # A peer's refusal arrives only as a text.
                 if not retries or str(error) != messages.BUCKETS_DIFFER:
                     raise
             await self._pause()
@@ -552,30 +576,3 @@ class AntiEntropy(BackgroundWorker):
     def _note_error(self, node: NodeId, reason: str) -> None:
         if len(self._errors) < ERRORS_KEPT:
             self._errors.append(f"{node}: {reason}")
-
-
-def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True) -> list[int]:
-    """Return the partitions that both this node and ``node`` are primaries of for N=``n``, ascending.
-
-    Args:
-        whole: If False and ``node`` is in another site, keep only the partitions in which both nodes are the
-            first replica of their site.
-    """
-    targets, number = view.targets(n), view.nodes.index(node)
-    both = (targets.primaries == view.me).any(axis=1) & (targets.primaries == number).any(axis=1)
-    # Site number 0 is this node's own site.
-    if view.sites[number] and not whole:
-        both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
-    partitions: list[int] = np.flatnonzero(both).tolist()
-    return partitions
-
-
-def _nearest_first(view: View) -> list[NodeId]:
-    """Order the nodes by site, so that missing data comes from the local site if possible."""
-    return [view.nodes[number] for number in np.argsort(view.sites, kind="stable").tolist()]
-
-
-def _sum(first: ExchangeProgress, second: ExchangeProgress) -> ExchangeProgress:
-    return ExchangeProgress(
-        *[getattr(first, f.name) + getattr(second, f.name) for f in fields(ExchangeProgress)]
-    )

@@ -21,12 +21,15 @@ repair. A few packets are in flight per owner, throttled in favour of clients.
   is unreadable, the hint stays. If the key is gone, the hint is removed.
 * If the local set exceeds a message, the hint is removed without sending that set. Such a hint could never be
   delivered, and while it waited, periodic anti-entropy would skip its owner for all other keys too.
+* A *void* hint is removed unsent too. A cache has evicted keys without its owner, which will be refilled
+  anyway, and the hint could resurrect an evicted key.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -66,7 +69,9 @@ PUSH_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.25
 """The interval between two checks for owners with hints. A node that returns is served at once."""
 _PAUSES: Final = Backoff(100, 30_000)
-"""The wait between two rounds for one owner, in milliseconds. Even a successful round has the first."""
+"""The wait between two rounds for one owner, in milliseconds. After a success it is the shortest one."""
+_NOTHING_TO_SEND: Final = b""
+"""In place of a version set: the hint is removed unsent. None in that place means that the hint stays."""
 
 
 @dataclass(slots=True)
@@ -90,12 +95,12 @@ class _HintDelivery:
     running: bool = False
     rounds_begun: int = 0
     last_clean_round: int = 0  # The number of the last round that has delivered all of its hints.
-    failures: int = 0  # Rounds since the last progress, which determine the backoff.
+    backoff_step: int = 0  # 1 after a round with progress, and one more after each round without.
     due_ns: int = 0  # Earliest begin of the next round, monotonic.
     # The state of the current or last round.
     owner_has_left: bool = False  # The owner is not in the layout, so the primaries get its hints.
     after: bytes | None = None  # The scan's cursor; None once all hints were read.
-    wraps_around: bool = False  # The round began in the middle of the hints, and will wrap around.
+    wraps_around: bool = False  # The scan began in the middle. A whole scan of the remaining hints follows.
     delivered: int = 0
     kept: int = 0  # Hints that were read, but not delivered.
     error: str = ""  # Why the round ends early.
@@ -104,17 +109,17 @@ class _HintDelivery:
 def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -> list[bytes | None]:
     """Return the version sets to send for a prefix of ``hints``, up to ``bytes_max`` but at least one.
 
-    Each is the merge of the hinted set with the local one, if the hint refers to that. ``b""`` stands for a
-    key that is gone, and None for a set that cannot be read now.
+    Each is the merge of the hinted set with the local one, if the hint refers to that. It is
+    ``_NOTHING_TO_SEND`` for a key that is gone, and None for a set that cannot be read now.
     """
     wanted = [hint.digest for hint in hints if hint.local]
-    stored_sets = iter(local_sets(wanted, bytes_max) if wanted else ())
+    # These may be fewer than wanted, because of the byte limit.
+    stored_sets = deque(local_sets(wanted, bytes_max) if wanted else ())
     sets: list[bytes | None] = []
     for hint in hints:
-        # `...` marks the end of the local sets that fitted into the byte limit.
-        local_set = next(stored_sets, ...) if hint.local else b""
-        if local_set is ... or bytes_max <= 0:
+        if bytes_max <= 0 or (hint.local and not stored_sets):
             break
+        local_set = stored_sets.popleft() if hint.local else b""
         try:
             sets.append(None if local_set is None else versions.merge(local_set, hint.set))
         except (CorruptRecord, LimitReached) as error:
@@ -132,7 +137,7 @@ class HintedHandoff(BackgroundWorker):
 
     def __init__(
         self,
-        store: HintStore,
+        hint_store: HintStore,
         *,
         oversized: OversizedSets,
         push: Push,
@@ -142,7 +147,7 @@ class HintedHandoff(BackgroundWorker):
         throttle: Throttle,
     ) -> None:
         super().__init__("hint delivery")
-        self._store = store
+        self._hint_store = hint_store
         self._oversized = oversized
         self._push = push
         self._local_sets = local_sets
@@ -169,7 +174,8 @@ class HintedHandoff(BackgroundWorker):
         for owner, delivery in self._deliveries.items():
             if owner in self._up and owner not in before:
                 # It is back: earlier failures are no reason to wait.
-                delivery.due_ns, delivery.failures = 0, 0
+                delivery.due_ns = 0
+                delivery.backoff_step = 0
         self._wake.set()
 
     async def wait(self, timeout_s: float) -> bool:
@@ -180,12 +186,12 @@ class HintedHandoff(BackgroundWorker):
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         # The next round to begin will see every current hint.
-        wanted = {owner: self._delivery_to(owner).rounds_begun + 1 for owner in self._store.waiting}
+        wanted = {owner: self._delivery_to(owner).rounds_begun + 1 for owner in self._hint_store.waiting}
         while True:
             left = [
                 delivery
                 for owner, number in wanted.items()
-                if owner in self._store.waiting
+                if owner in self._hint_store.waiting
                 and (delivery := self._delivery_to(owner)).last_clean_round < number
             ]
             left_s = deadline - loop.time()
@@ -217,9 +223,11 @@ class HintedHandoff(BackgroundWorker):
         """The deliveries whose next round should begin now."""
         now_ns = self._clock.monotonic_ns()
         for owner, delivery in list(self._deliveries.items()):
-            if owner not in self._store.waiting and not delivery.running:
+            if owner not in self._hint_store.waiting and not delivery.running:
                 del self._deliveries[owner]
-        idle = [delivery for delivery in map(self._delivery_to, self._store.waiting) if not delivery.running]
+        idle = [
+            delivery for delivery in map(self._delivery_to, self._hint_store.waiting) if not delivery.running
+        ]
         # At most one delivery per local node (by its id), and one per remote site (by its number).
         due: dict[NodeId | int, _HintDelivery] = {}
         for candidate in idle:
@@ -232,19 +240,22 @@ class HintedHandoff(BackgroundWorker):
             )
             if candidate.due_ns <= now_ns and self._is_reachable(candidate.owner) and not is_busy:
                 due.setdefault(site or candidate.owner, candidate)
-        # Running deliveries, which are all but the idle ones, count towards `OWNERS_MAX`.
-        return [*due.values()][: OWNERS_MAX - len(self._deliveries) + len(idle)]
+        running_count = len(self._deliveries) - len(idle)
+        return [*due.values()][: OWNERS_MAX - running_count]
 
     def _is_reachable(self, owner: NodeId) -> bool:
-        """Whether an owner's hints can be delivered, because the owner is up or has left the layout."""
+        """Return True if an owner's hints can be delivered: the owner is up, or has left the layout."""
         return bool(self._layout) and (owner in self._up or owner not in self._layout)
 
     async def _run_round(self, delivery: _HintDelivery) -> None:
         """Run one round of delivery for an owner, and schedule the next one."""
         delivery.rounds_begun += 1
         self._counts.rounds += 1
-        number, delivery.owner_has_left = delivery.rounds_begun, delivery.owner not in self._layout
-        delivery.after, delivery.delivered, delivery.kept, delivery.error = b"", 0, 0, ""
+        number = delivery.rounds_begun
+        delivery.owner_has_left = delivery.owner not in self._layout
+        delivery.after = b""
+        delivery.delivered = delivery.kept = 0
+        delivery.error = ""
         delivery.wraps_around = self._sites.get(delivery.owner, 0) > 0
         if delivery.wraps_around:
             # The receiver passes new hints on within its site, and a push to a remote node omits what that
@@ -263,9 +274,10 @@ class HintedHandoff(BackgroundWorker):
             delivery.running = False
         is_clean = not delivery.error and not delivery.kept and delivery.after is None
         if delivery.delivered or is_clean:
-            delivery.failures = 0
-        delivery.failures += 1
-        pause_ms = _PAUSES.after(delivery.failures)
+            delivery.backoff_step = 1
+        else:
+            delivery.backoff_step += 1
+        pause_ms = _PAUSES.after(delivery.backoff_step)
         if is_clean:
             delivery.last_clean_round = number
             if delivery.delivered:
@@ -296,7 +308,7 @@ class HintedHandoff(BackgroundWorker):
             began_ns = self._clock.monotonic_ns()
             hints: list[Hint] = []
             try:
-                hints, delivery.after = self._store.take(
+                hints, delivery.after = self._hint_store.take(
                     delivery.owner, delivery.after, PAGE_HINTS, PACKET_BYTES_MAX
                 )
                 if delivery.after is None and delivery.wraps_around:
@@ -306,7 +318,7 @@ class HintedHandoff(BackgroundWorker):
             except StorageError as error:
                 delivery.error = str(error)
             finally:
-                self._store.release(hints)
+                self._hint_store.release(hints)
 
     def _may_continue(self, delivery: _HintDelivery) -> bool:
         return (
@@ -316,7 +328,7 @@ class HintedHandoff(BackgroundWorker):
         )
 
     def _has_left_or_rejoined(self, delivery: _HintDelivery) -> bool:
-        """Whether the owner has left or rejoined the layout since the round began."""
+        """Return True if the owner has left or rejoined the layout since the round began."""
         return delivery.owner_has_left != (delivery.owner not in self._layout)
 
     async def _deliver(self, delivery: _HintDelivery, hints: list[Hint]) -> None:
@@ -325,37 +337,36 @@ class HintedHandoff(BackgroundWorker):
             began_ns = self._clock.monotonic_ns()
             sets = sets_to_send(hints, self._local_sets, PACKET_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
-            # If the merge with the local set exceeds a message, send only the hinted set. For a key-only hint
-            # that is b"", which removes the hint unsent.
-            sets = [
-                hint.set
-                if version_set and not self._oversized.fits((hint.digest, hint.name, version_set))
-                else version_set
-                for hint, version_set in zip(part, sets, strict=True)
-            ]
+            sets = [self._within_message(hint, merged) for hint, merged in zip(part, sets, strict=True)]
             await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
-            # A hint is void if a cache has evicted keys without its owner, which will be refilled anyway. Its
-            # set could resurrect an evicted key, so it becomes b"" too.
-            is_void = self._store.is_void
-            sets = [
-                b"" if hint.set and is_void(hint.owner, hint.name) else version_set
-                for hint, version_set in zip(part, sets, strict=True)
-            ]
-            delivered = await self._send(
-                delivery,
-                [(hint, version_set) for hint, version_set in zip(part, sets, strict=True) if version_set],
-            )
+            to_send: list[tuple[Hint, bytes]] = []
+            obsolete: list[Hint] = []
+            for hint, version_set in zip(part, sets, strict=True):
+                # Check this after the wait, during which a hint may have become void.
+                is_void = bool(hint.set) and self._hint_store.is_void(hint.owner, hint.name)
+                if is_void or version_set == _NOTHING_TO_SEND:
+                    obsolete.append(hint)
+                elif version_set is None:
+                    self._counts.unreadable += 1
+                else:
+                    to_send.append((hint, version_set))
+            delivered = await self._send(delivery, to_send)
             if self._has_left_or_rejoined(delivery):
                 # The recipients were chosen for another layout. If the owner has left meanwhile, its copy may
                 # never reach the replicas, so keep the hints for the next round.
                 delivered = []
-            delivered += [hint for hint, version_set in zip(part, sets, strict=True) if version_set == b""]
-            self._counts.unreadable += sets.count(None)
+            delivered += obsolete
             delivery.kept += len(part) - len(delivered)
             began_ns = self._clock.monotonic_ns()
-            delivery.delivered += self._store.delivered(delivered)
+            delivery.delivered += self._hint_store.delivered(delivered)
             await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
         delivery.kept += len(hints)
+
+    def _within_message(self, hint: Hint, merged: bytes | None) -> bytes | None:
+        """Return a result of ``sets_to_send``, or only the hinted set if that result exceeds a message."""
+        if merged and not self._oversized.fits((hint.digest, hint.name, merged)):
+            return hint.set or _NOTHING_TO_SEND
+        return merged
 
     async def _send(self, delivery: _HintDelivery, packet: list[tuple[Hint, bytes]]) -> list[Hint]:
         """Send version sets, and return the hints that all of their recipients have stored."""
@@ -393,6 +404,6 @@ class HintedHandoff(BackgroundWorker):
                 delivery.error = f"{node}: {str(error) or 'no answer'}"
             return b"\xff" * len(items)
         self._counts.items += len(items)
-        self._counts.bytes += sum(len(item[2]) for item in items)
+        self._counts.bytes += sum(len(version_set) for _, _, version_set in items)
         self._counts.refused += len(items) - status.count(0)
         return status

@@ -20,7 +20,7 @@ class HintLifetime:
 
     Args:
         horizon_ms: The maximum age of tombstones. The extension goes to half of it, so that no hint outlives
-            a tombstone.
+            a tombstone. ``age_ms`` is below it too, by the ranges of the two options in ``config.py``.
         copies: Returns the replication factors (N) that the buckets use.
     """
 

@@ -7,6 +7,7 @@ from the hints themselves. ``records.py`` defines hint digests and spaces.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Final
 
 from sadik.errors import CorruptRecord
@@ -26,8 +27,7 @@ class HintOwner(OwnerRange):
     """A node that hints are kept for.
 
     Attributes:
-        taken: The hints that are checked out for delivery, by hint digest. The value is True if the hint was
-            written again meanwhile, so that it must not be removed.
+        checked_out: The hint digests of the hints that are being delivered.
         oldest_ms: A Unix time that no hint of this owner is older than, once the first scan has ended.
         scan_after: The cursor of the scan for expired hints; None while no scan is running.
         scan_oldest_ms: The oldest time that this scan has seen, or the time of its start.
@@ -35,31 +35,48 @@ class HintOwner(OwnerRange):
 
     def __init__(self, owner: NodeId, oldest_ms: int, now_ms: int, scan_after: bytes | None = None) -> None:
         super().__init__(owner)
-        self.taken: dict[bytes, bool] = {}
-        self.oldest_ms, self.scan_oldest_ms, self.scan_after = oldest_ms, now_ms, scan_after
+        self.checked_out: set[bytes] = set()
+        # Those of `checked_out` that were written again meanwhile.
+        self._rewritten: set[bytes] = set()
+        self.oldest_ms = oldest_ms
+        self.scan_after = scan_after
+        self.scan_oldest_ms = now_ms
+
+    def check_out(self, hint_digests: Iterable[bytes]) -> None:
+        self.checked_out.update(hint_digests)
+
+    def check_in(self, hint_digest: bytes) -> None:
+        self.checked_out.discard(hint_digest)
+        self._rewritten.discard(hint_digest)
+
+    def is_unchanged(self, hint_digest: bytes) -> bool:
+        """Return True for a hint that is checked out, and has not been written again since."""
+        return hint_digest in self.checked_out and hint_digest not in self._rewritten
 
     def touch(self, digests: Buffer) -> None:
         """Note new writes to these hint digests, so that a delivery in flight does not remove them.
 
         That delivery has sent the key's earlier state, so the owner's confirmation does not cover the writes.
         """
-        if self.taken:
+        if self.checked_out:
             packed = bytes(digests)
             for at in range(0, len(packed), DIGEST_BYTES):
-                if packed[at : at + DIGEST_BYTES] in self.taken:
-                    self.taken[packed[at : at + DIGEST_BYTES]] = True
+                if packed[at : at + DIGEST_BYTES] in self.checked_out:
+                    self._rewritten.add(packed[at : at + DIGEST_BYTES])
 
 
 def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
     """Find the owners of the hints that earlier runs have stored.
 
     All hint digests of an owner share their first byte, so the first hint in each of the 256 ranges finds
-    nearly all owners. The scan continues if owners share a byte, or hints are corrupt. Corrupt hints of
-    an unknown owner can never be delivered, and are removed.
+    nearly all owners. The scan continues if owners share a byte, or hints are corrupt.
+
+    Unreadable hints of an unknown owner are removed, even after an I/O error that may be transient. Purge
+    proofs would not wait for them, so after a later restart they could resurrect deleted values.
     """
     owners: dict[NodeId, HintOwner] = {}
-    # The spaces that have hints, but whose owner is not found yet. An owner's two spaces differ in the low
-    # bit, so `space & ~1` identifies the owner.
+    # The spaces that have hints, but whose owner is not found yet. An owner has one for key-only hints
+    # and one for version sets. They differ in the low bit, so `space & ~1` identifies the owner.
     unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
     ranges = dict(digest_range(first, 8) for first in range(256))
     corrupt: list[tuple[int, bytes]] = []

@@ -2,11 +2,16 @@
 
 A hint's *owner* is its target, the replica that has missed the write.
 
-**Hint digests.** The engine stores a hint under a digest that is derived from its
-owner and its key's digest. The first byte comes from the owner, so an owner's hints form one range. Owners
-may share that byte, so a scan skips the hints of other owners. Two keys get the same hint digest if their own
-digests differ only in the last byte, which takes 2**60 hashes to arrange. The stored value names its key, so
-the second hint is refused.
+**Hint digests.** The engine stores a hint under a digest that is derived from its owner and its key's digest
+(``kernel.places``)::
+
+    byte 0       from the owner's hash, so that an owner's hints are one range
+    bytes 1-7    the first 7 bytes of the key's digest, which begin with its partition
+    bytes 8-15   the next 8 bytes of the key's digest, XORed with the owner's hash
+
+Owners may share byte 0, so a scan skips the hints of other owners. Two keys get the same hint digest if their
+own digests differ only in the last byte, which takes 2**60 hashes to arrange. The stored value names its key,
+so the second hint is refused.
 
 **Spaces.** A space is a label by which the engine counts records. Each owner has two: ``2 * number`` for
 key-only hints, and the next one for hints with a version set. The number is 30 bits of the owner's hash. The
@@ -39,7 +44,8 @@ class Hint(NamedTuple):
         owner: The target node, which has missed the write.
         digest, name: The key's digest and name.
         set: The version set that the owner lacks; empty in a key-only hint.
-        local: The delivery includes this node's own version set. It always does if ``set`` is empty.
+        local: The delivery includes this node's own version set. It always does if ``set`` is empty. It is
+            stored as the flag ``kernel.KEY``.
         stored_ms: Unix time of the first write, or of the last one that changed ``set``.
         hint_digest: The hint digest, under which the engine stores this hint.
     """
@@ -63,7 +69,7 @@ def _encode(flags: int, stored_ms: int, key: bytes, owner: bytes) -> bytes:
 
 
 def decode(value: bytes | bytearray, name: bytes = b"", hint_digest: bytes = b"") -> Hint:
-    """Decode a stored hint.
+    """Decode a stored hint. The flag SET is redundant: the version set is whatever follows the owner's id.
 
     Raises:
         CorruptRecord: The value is no hint of version 1.
@@ -110,6 +116,6 @@ class OwnerRange:
         """Return the hint digest for the digest of a key."""
         return bytes(kernel.places(1, key, self.hash))
 
-    def key_value(self, stored_ms: int) -> bytes:
+    def key_only_template(self, stored_ms: int) -> bytes:
         """Encode a key-only hint, leaving the key's digest for the kernel to fill in."""
         return _encode(kernel.KEY, stored_ms, b"", self._name)

@@ -9,15 +9,10 @@ Coordinators and fallbacks add hints, and ``handoff.py`` delivers them. There ar
 There is one hint per owner and key, which can be of both kinds: ``Hint.set`` is the version set or empty, and
 ``Hint.local`` says that the delivery adds this node's own set. At least one of the two is set.
 
-Hints have a storage engine of their own, which stores each under a *hint digest* (``kernel.places``)::
-
-    byte 0       from the owner's hash, so that an owner's hints are one range
-    bytes 1-7    the first 7 bytes of the key's digest, which begin with its partition
-    bytes 8-15   the next 8 bytes of the key's digest, XORed with the owner's hash
-
-The engine counts records by *space*, and each owner has two (``records.py``). Every hint with a version set
-is in ``set_space``. Key-only hints are in ``key_space``, except one that has replaced a malformed record. A
-*ticket* is the engine's sequence number of a write, which the caller can wait to become durable.
+Hints have a storage engine of their own, which stores each under a *hint digest*, and counts it in one of its
+owner's two *spaces* (``records.py``). Every hint with a version set is in ``set_space``. Key-only hints are
+in ``key_space``, except one that has replaced a malformed record. A *ticket* is the engine's sequence number
+of a write, which the caller can wait to become durable.
 
 Invariants:
 
@@ -84,7 +79,7 @@ class HintStore:
     Raises:
         StorageError: The engine cannot be read.
     Attributes:
-        on_sets_lost: Called after hints with version sets were removed, even by delivery, or found
+        on_sets_removed: Called after hints with version sets were delivered, expired, dropped or found
             unreadable. This node then lacks writes that it has coordinated as a fallback, and needs a new
             actor for them. Otherwise its next write of such a key would claim to supersede the earlier ones.
         is_void: Given a hint's owner and its key's name, returns True if the hinted version set must not be
@@ -107,7 +102,7 @@ class HintStore:
         self._clock = clock
         self._bytes_max = bytes_max
         self.age_ms: Callable[[], int] = lambda: age_ms
-        self.on_sets_lost: Listeners[[]] = Listeners()
+        self.on_sets_removed: Listeners[[]] = Listeners()
         self.is_void = is_void
         self.given_up = 0
         self._ticket = 0
@@ -119,7 +114,7 @@ class HintStore:
             engine.remove(bytes(DIGEST_BYTES))
         self._owners = find_owners(engine, clock.wall_ms())
         self.has_sets = self._any_owner_has_sets()
-        # The statistics take milliseconds, which the first hint of an outage should not cost.
+        # Compute this now, because it takes milliseconds, which would delay the first hint of an outage.
         self._free_bytes = bytes_max - engine.statistics().live_bytes
         # A filter for `may_have_sets`, indexed by the first two bytes of a key's digest: 1 if a hint may hold
         # a set of such a key. No two partitions share an entry. After a restart all entries are set.
@@ -161,7 +156,7 @@ class HintStore:
         # Touch even the hints that need no write. A delivery in flight may have read the key before the new
         # write, and removing its hint afterwards would lose that write for the owner.
         target.touch(hint_digests)
-        value = target.key_value(self._clock.wall_ms())
+        value = target.key_only_template(self._clock.wall_ms())
         # Each pass handles the first `taken` keys, whose stored hints fit into one read. `kernel.sift` skips
         # the keys that have a key-only hint, and builds the records of those that have none, from the
         # template `value`. It returns the rest, such as hints with a version set, in `others`.
@@ -194,6 +189,10 @@ class HintStore:
                 return self._ticket
             keys, hint_digests = keys[DIGEST_BYTES * taken :], hint_digests[DIGEST_BYTES * taken :]
             starts, lengths = starts[8 * taken :], lengths[8 * taken :]
+
+    def add_key(self, owner: NodeId, digest: bytes, name: bytes) -> int:
+        """Like ``add_keys``, for a single key."""
+        return self.add_keys(owner, 1, digest, name, array("q", [0]), array("q", [len(name)]))
 
     def add_sets(self, owner: NodeId, items: Sequence[Item], *, is_only_copy: bool = False) -> int:
         """Keep version sets for ``owner``, merged with those that are kept already. All or none.
@@ -271,7 +270,7 @@ class HintStore:
         self._stored += added
         self._outcomes["dropped"] += unreadable
         if unreadable:
-            self.on_sets_lost()
+            self.on_sets_removed()
 
     def _reserve_bytes(self, size: int, *, forced: bool = False) -> None:
         """Account for ``size`` more bytes. Raises ``LimitReached`` if they do not fit, unless ``forced``."""
@@ -313,7 +312,7 @@ class HintStore:
             for index, hint in self._read(kernel.places(len(sets), packed, owner.hash)):
                 if hint is None:
                     # A read must not write, so ``take`` or the key's next write removes the record.
-                    self.on_sets_lost()
+                    self.on_sets_removed()
                 elif hint.set and (hint.owner, hint.digest) == (owner.owner, digests[index]):
                     if self._is_void_at(owner, hint.digest):
                         continue
@@ -340,7 +339,7 @@ class HintStore:
                 for entry in page:
                     hint = try_decode(entry.value, entry.name, entry.digest)
                     if hint is None:
-                        self.on_sets_lost()
+                        self.on_sets_removed()
                     elif (hint.owner, hint.digest[:8]) == (owner.owner, digest[:8]) and hint.digest != digest:
                         if self.is_void(hint.owner, hint.name):
                             continue
@@ -390,7 +389,7 @@ class HintStore:
         return any(self._engine.count(owner.set_space) for owner in self._owners.values())
 
     def may_have_sets(self, digests: Buffer) -> bool:
-        """Whether the hints may hold a version set of the keys with these digests, or of their elements.
+        """Return True if the hints may hold a version set of the keys with these digests, or their elements.
 
         A fallback thus reads the keys of its own partitions as fast as before the outage.
         """
@@ -470,16 +469,16 @@ class HintStore:
         hints = [
             hint
             for hint in page.hints
-            if hint.hint_digest not in target.taken and (hint.set or not only_sets)
+            if hint.hint_digest not in target.checked_out and (hint.set or not only_sets)
         ]
-        target.taken.update((hint.hint_digest, False) for hint in hints)
+        target.check_out(hint.hint_digest for hint in hints)
         return HintPage(hints, page.after)
 
     def release(self, hints: Sequence[Hint]) -> None:
         """Release hints that were not delivered: they may be taken again."""
         for hint in hints:
             if hint.owner in self._owners:
-                self._owners[hint.owner].taken.pop(hint.hint_digest, None)
+                self._owners[hint.owner].check_in(hint.hint_digest)
 
     def delivered(self, hints: Sequence[Hint]) -> int:
         """Remove hints that their common owner no longer needs, unless they have changed. Returns how many.
@@ -491,11 +490,12 @@ class HintStore:
         target = self._owners.get(hints[0].owner) if hints else None
         if target is None:
             return 0
-        # `taken` is False for a checked-out hint that has not been written again since.
-        hint_digests = [
-            hint.hint_digest for hint in hints if target.taken.pop(hint.hint_digest, True) is False
-        ]
-        return self._remove(target, hint_digests, "delivered")
+        unchanged: list[bytes] = []
+        for hint in hints:
+            if target.is_unchanged(hint.hint_digest):
+                unchanged.append(hint.hint_digest)
+            target.check_in(hint.hint_digest)
+        return self._remove(target, unchanged, "delivered")
 
     def discard_keys(self, digests: Sequence[bytes]) -> None:
         """Remove the key-only hints of removed records. After an error, delivery removes them."""
@@ -539,8 +539,9 @@ class HintStore:
         owner.scan_oldest_ms = min([owner.scan_oldest_ms, *(hint.stored_ms for hint in page.hints)])
         if page.after is None:
             owner.oldest_ms = owner.scan_oldest_ms
-        # Any old hint that remains is under delivery, so do not search again at once.
-        return owner.scan_after is not None or owner.oldest_ms > now_ms - self.age_ms()
+        # An old hint that remains after a whole scan is under delivery, so do not search again at once.
+        has_kept_old_hint = owner.scan_after is None and owner.oldest_ms <= now_ms - self.age_ms()
+        return not has_kept_old_hint
 
     def _page(self, owner: HintOwner, after: bytes, count: int, bytes_max: int, space: int = 0) -> HintPage:
         """Read an owner's next hints. Removes unreadable ones, and expired ones not under delivery."""
@@ -555,7 +556,7 @@ class HintStore:
             hint = try_decode(entry.value, entry.name, entry.digest)
             if hint is None:
                 unreadable.append(entry.digest)
-            elif hint.stored_ms <= due_ms and entry.digest not in owner.taken:
+            elif hint.stored_ms <= due_ms and entry.digest not in owner.checked_out:
                 old.append(entry.digest)
             elif hint.owner == owner.owner:
                 page.hints.append(hint)
@@ -571,7 +572,7 @@ class HintStore:
         try:
             for hint_digest in hint_digests:
                 self._engine.remove(hint_digest)
-                owner.taken.pop(hint_digest, None)
+                owner.check_in(hint_digest)
         finally:
             # The counts must match the engine even if it has removed only some of the hints.
             gone = present - self._count(owner)
@@ -580,5 +581,5 @@ class HintStore:
                 self._owners.pop(owner.owner, None)
             self.has_sets = self._any_owner_has_sets()
             if self._engine.count(owner.set_space) < sets:
-                self.on_sets_lost()
+                self.on_sets_removed()
         return gone

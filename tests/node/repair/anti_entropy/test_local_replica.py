@@ -32,7 +32,7 @@ def test_no_more_great_values_are_read_than_a_packet_takes() -> None:
     payload = b"v" * (messages.PAGE_BYTES_MAX // 4)
     first.fill(range(20), payload)
     read_key, read, sums = first.local_replica.read_key, [0], []
-    first.local_replica.read_key = lambda key: (read.append(len((held := read_key(key)).whole)), held)[1]  # type: ignore
+    first.local_replica.read_key = lambda key: (read.append(len((held := read_key(key)).full)), held)[1]  # type: ignore
     talk = Talk(first, second)
 
     def count(reply: bytes) -> bytes:

@@ -8,7 +8,8 @@ from sadik.errors import ProtocolError, SadikError, StorageFull, Unavailable
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.view import View
-from sadik.node.repair.anti_entropy.rounds import ERRORS_KEPT, shared_partitions
+from sadik.node.repair.anti_entropy.partners import shared_partitions
+from sadik.node.repair.anti_entropy.rounds import ERRORS_KEPT
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.exchange_sides import (
     ExchangeCluster,

@@ -316,7 +316,7 @@ def test_pauses_grow_while_it_fails_and_end_when_the_owner_is_back(monkeypatch):
             cluster.away = [B]
             cluster.replay.on_view(sight(A, B))
             progress = cluster.replay._deliveries
-            await until(lambda: B in progress and progress[B].failures >= 5)
+            await until(lambda: B in progress and progress[B].backoff_step >= 5)
             assert cluster.pushes < 10
             cluster.away = []
             cluster.replay.on_view(sight(A, down=[B]))

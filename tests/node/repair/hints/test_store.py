@@ -69,7 +69,7 @@ def test_bytes_of_a_hint_are_for_ever():
     places = OwnerRange(NodeId("n2"))
     assert (places.key_space, places.set_space) == (1414810862, 1414810863)
     assert places.hint_digest(bytes(range(16))).hex() == "fb0001020304050639b006bd8203f101"
-    assert places.key_value(NOON) == hint._replace(set=b"", digest=bytes(16)).encode()
+    assert places.key_only_template(NOON) == hint._replace(set=b"", digest=bytes(16)).encode()
 
 
 def test_a_key_is_remembered_once_and_costs_no_write_again(store, engine):
@@ -333,7 +333,7 @@ def test_a_key_whose_place_is_taken_is_refused_and_never_mixed_up(store):
 def test_who_minted_as_a_fallback_is_told_when_whole_hints_go(store):
     """Its old actor's events may now be in none of its stores; keys alone are no such events."""
     told: list[int] = []
-    store.on_sets_lost = lambda: told.append(store.statistics().present)
+    store.on_sets_removed = lambda: told.append(store.statistics().present)
     add_keys(store, B, [1])
     store.add_sets(C, [item_of(2)])
     assert store.has_sets
@@ -447,7 +447,7 @@ def test_z16_a_corrupt_hint_is_dropped_once_and_the_others_are_delivered(tmp_pat
     engine = LogEngine.open(f"{tmp_path}/hints")
     store = store_on(engine, wall)
     told: list[str] = []
-    store.on_sets_lost = lambda: told.append("whole")
+    store.on_sets_removed = lambda: told.append("whole")
     if kind == "key":
         add_keys(store, B, range(5))
     else:
@@ -491,7 +491,7 @@ def test_reads_go_on_past_a_corrupt_hint_where_nothing_can_be_written(wall):
     store = store_on(engine, wall)
     store.add_sets(C, [item_of(1), item_of(2)])
     told: list[str] = []
-    store.on_sets_lost = lambda: told.append("whole")
+    store.on_sets_removed = lambda: told.append("whole")
     (path,) = (path for path in files.paths() if name_of(1) in files.content(path))
     files.damage(path, files.content(path).find(name_of(1)), b"?")
     files.inject(Fault("sync", errno.EIO, "*", 0, 1))
