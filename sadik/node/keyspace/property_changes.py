@@ -45,6 +45,9 @@ class PropertyChange(NamedTuple):
 class PropertyChanges:
     """Checks and stores new properties of buckets.
 
+    The subclass ``BucketChanges`` (``features/operations``) extends ``_apply``, ``_resize`` and
+    ``_store_change``, and calls ``_check`` and ``_resizing``.
+
     Args:
         has_keys: Returns a true value if any node has a key of a bucket.
     """
@@ -128,11 +131,14 @@ class PropertyChanges:
             )
 
     @asynccontextmanager
-    async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[None]:
-        """Change N, then run the block. If the block fails, the error says that N has changed."""
+    async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[bool]:
+        """Change N, then run the block. Yields True if a rebalancing has begun for that.
+
+        If the block then fails, the error says that N has changed.
+        """
         is_resized = await self._resize(bucket, n)
         try:
-            yield
+            yield is_resized
         except (InvalidRequest, Unavailable) as error:
             if not is_resized:
                 raise
