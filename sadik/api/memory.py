@@ -21,7 +21,7 @@ from sadik.errors import InvalidRequest, cause_of
 from sadik.features.collections.collection_cache import ELEMENT_INDEX_BYTES
 from sadik.ids import PROCESSES_MAX
 from sadik.node.buckets.bucket import ELEMENTS
-from sadik.node.data.memory import OVERFULL_SHARE
+from sadik.node.data.memory import OVERFULL_FACTOR
 
 log = logging.getLogger("sadik.memory")
 
@@ -80,7 +80,7 @@ def budget_of(requested: int | None) -> MemoryBudget:
 
 def _limit_within(allowed: int, requested: int | None) -> int:
     node = int(_DEFAULT_SHARE * allowed)
-    if requested and 0 < allowed < requested * OVERFULL_SHARE:
+    if requested and 0 < allowed < requested * OVERFULL_FACTOR:
         log.warning(
             "--memory-max is too high for the system's memory limit of %d MiB; using %d MiB instead",
             allowed // MIB,

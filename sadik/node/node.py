@@ -696,7 +696,7 @@ class Node:
 
     def update_horizon(self) -> None:
         """Recompute the horizon: the timestamp below which this node may purge tombstones by their age."""
-        self.proofs.check()
+        self.proofs.suspend_if_unsafe()
         view = self.members.view
         # Anti-entropy skips nodes with undelivered hints, so these hold the horizon back.
         waiting = not self.hints.waiting.isdisjoint(view.nodes)
@@ -706,7 +706,7 @@ class Node:
         is_rebalanced = self.rebalancing.is_over()
         up = (*view.up, is_rebalanced)
         horizon = self._horizon.advance(
-            up, self.clock.wall_ms(), self.anti_entropy.full_rounds, waiting=waiting
+            up, self.clock.wall_ms(), self.anti_entropy.full_rounds, has_waiting_hints=waiting
         )
         # Record these purges without a proof, so that their versions are not taken for lost ones
         # (``data/purges.py``). A node that holds its keys alone purges all tombstones at once.

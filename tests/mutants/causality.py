@@ -209,7 +209,7 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
         try:
             return handler(call)
         finally:
-            record._is_seen = False
+            record._has_glance = False
 
     with wrapped_handlers("append expire getdel getex getset persist pexpire set setrange", stale):
         yield

@@ -34,7 +34,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     expires, too."""
     apply = Store.apply
 
-    def keep(self: Store, batch: columns.Batch, stored: ReadBatch, *asking: bool) -> int:
+    def keep(self: Store, batch: columns.Batch, stored: ReadBatch, *stage: int) -> int:
         times, links = memoryview(batch.ttl_ms).cast("q"), memoryview(batch.previous).cast("i")
         now_ms = self.clock.wall_ms()
         for index in range(stored.taken):
@@ -49,7 +49,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
                 if value is not None and value.expires_at_ms > now_ms:
                     times[index] = value.expires_at_ms - now_ms
         del times, links
-        return apply(self, batch, stored, *asking)
+        return apply(self, batch, stored, *stage)
 
     with replaced(Store, "apply", keep):
         yield
@@ -101,7 +101,9 @@ def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
     deletes yet. The others forget these deletes, and the node brings the values back."""
     look = Horizon.advance
 
-    def hasty(self: Horizon, up: Any, now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
+    def hasty(
+        self: Horizon, up: Any, now_ms: int, rounds: int = 0, *, has_waiting_hints: bool = False
+    ) -> int:
         self._catch_up_ms = 0
         return look(self, up, now_ms, rounds)
 
@@ -139,7 +141,7 @@ def collection_uncovers_an_older_sibling() -> Iterator[None]:
         left = stored if len(kept) == len(values) else versions.encode(entries, kept)
         return versions.forget(left, entry_horizon)
 
-    with replaced(collector, "collect", eager):
+    with replaced(collector, "prune_string", eager):
         yield
 
 

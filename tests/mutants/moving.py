@@ -102,7 +102,7 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
         held = zip(digests, self.sets(digests), strict=True)
         before = array("Q", [versions.fingerprint(one, stored or b"") for one, stored in held])
         self.engine.remove_many(digests)
-        for n in self.trees.counts if self.trees is not None else ():
+        for n in self.trees.replica_counts if self.trees is not None else ():
             self.trees.update(n, len(digests), b"".join(digests), before, bytes(8 * len(digests)))
         return merge(self, batch)
 

@@ -44,7 +44,7 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
         try:
             return handler(call)
         finally:
-            call.record._is_seen = False
+            call.record._has_glance = False
 
     with wrapped_handlers("hexists hget hmget hstrlen sismember smismember zmscore zscore", bottomless):
         yield
@@ -73,7 +73,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
         if call.transaction.store.observer.get(record.digest) is not None:
-            record.now_ms, record._is_seen = stamp_ms(versions.timestamp_max(record.stored)), False
+            record.now_ms, record._has_glance = stamp_ms(versions.timestamp_max(record.stored)), False
         return handler(call)
 
     with wrapped_handlers("hgetall hlen scard smembers zcard zrange", timeless):
@@ -115,13 +115,13 @@ def a_replaced_value_outlives_its_successor() -> Iterator[None]:
 def an_expired_key_leaves_nothing() -> Iterator[None]:
     """A key whose values have all expired is removed with its clock. A replica that has missed the last write
     brings back the value that this write had replaced."""
-    collect = collector.collect
+    collect = collector.prune_string
 
     def remove(stored: bytes, entries: Any, values: Sequence[versions.Value], **named: Any) -> bytes:
         is_over = values and all(0 <= value.expires_at_ms <= named["now_ms"] for value in values)
         return b"" if is_over else collect(stored, entries, values, **named)
 
-    with replaced(collector, "collect", remove):
+    with replaced(collector, "prune_string", remove):
         yield
 
 

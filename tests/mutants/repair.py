@@ -122,13 +122,13 @@ def hints_go_to_the_wrong_node() -> Iterator[None]:
 def tombstones_go_at_once() -> Iterator[None]:
     """Cassandra's gc_grace. A tombstone is removed before every replica has it. A node that was away brings
     the deleted value back."""
-    collect = collector.collect
+    collect = collector.prune_string
 
     def eager(*arguments: Any, **named: Any) -> bytes:
         named["tombstone_horizon"] = named["entry_horizon"] = (1 << 63) - 1
         return collect(*arguments, **named)
 
-    with replaced(collector, "collect", eager):
+    with replaced(collector, "prune_string", eager):
         yield
 
 

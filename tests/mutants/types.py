@@ -102,13 +102,13 @@ def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
 def a_delete_keeps_no_floor() -> Iterator[None]:
     """The tombstone of a collection is removed as soon as this node has none of its elements. A node that has
     missed the delete still has the elements, and brings them back."""
-    collect = collector.collect
+    collect = collector.prune_string
 
     def eager(*arguments: Any, **named: Any) -> bytes:
         named["tombstone_horizon"] = named["entry_horizon"] = (1 << 63) - 1
         return collect(*arguments, **named)
 
-    with replaced(collector, "collect", eager):
+    with replaced(collector, "prune_string", eager):
         yield
 
 

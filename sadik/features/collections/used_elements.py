@@ -70,5 +70,5 @@ class UsedElements:
 
 def kind_of(record: Record) -> int:
     """The kind of a key's collection; 0 if it has none. This is a faster ``Record.kind``."""
-    record._look()
+    record._glance()
     return record.seen_kind

@@ -40,8 +40,9 @@ from sadik.kernels import typed
 from sadik.node.background import wait_all
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.coordinator.batches import TICK_MS
+from sadik.node.data.dot_source import STRONG_ACTOR, DotSource
 from sadik.node.data.items import BucketName, HashedKey, Item
-from sadik.node.data.records import STRONG_ACTOR, DotSource, Record
+from sadik.node.data.records import Record
 from sadik.node.data.store import Address, BucketAddress, Store
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.ranges import digest_range, range_of

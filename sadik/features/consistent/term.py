@@ -58,8 +58,8 @@ from sadik.features.consistent.voting import Position, Voters, is_majority, node
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
+from sadik.node.data.dot_source import STRONG_ACTOR, DotSource
 from sadik.node.data.items import KEY_DIGEST_BYTES
-from sadik.node.data.records import STRONG_ACTOR, DotSource
 
 log = logging.getLogger("sadik.exact")
 

@@ -288,7 +288,7 @@ def _store_staged(
         # As for any write, the node's clock and its persisted bound must stay above all stored timestamps.
         if timestamp <= store.hybrid.limit():
             store.hybrid.advance(timestamp)
-        if timestamp >= store.bound.stamp:
+        if timestamp >= store.bound.ceiling:
             store.bound.cover(timestamp)
         # `target` is a temporary object, so raise the bound of the real bucket, which gets these records at
         # the switch.

@@ -97,7 +97,7 @@ def _first_timestamp(value: versions.Value) -> int:
     later. A total's payload begins with the start of its series. A head's has the clear timestamp first, and
     then the creation timestamp (``kernels/reference/typed.py``).
     """
-    if (of_field := field_heads.first_timestamp(value)) is not None:
+    if (of_field := field_heads.began_at(value)) is not None:
         return of_field
     if value.kind == typed.TOTAL:
         return int.from_bytes(value.payload[:8], "little")

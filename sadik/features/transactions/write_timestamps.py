@@ -29,7 +29,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.records import Record, RecordOwner
 from sadik.node.data.store import Store
-from sadik.node.data.timestamps import GAP
+from sadik.node.data.timestamps import BACKDATING_ROOM
 
 _HASH: Final = typed.HASH
 _LIST: Final = typed.LIST
@@ -84,9 +84,9 @@ class WriteTimestamps(RecordOwner):
         if self._last_issued:
             self._advance_clock()
         elif self.needs_quorum:
-            # Leave ``GAP`` timestamps unused below the first one. Otherwise another node's backdated update,
+            # Leave some timestamps unused below the first one. Otherwise another node's backdated update,
             # which ranks just above what it has read, could overtake this transaction's SET.
-            hybrid.reserve(GAP)
+            hybrid.reserve(BACKDATING_ROOM)
         self._last_issued = hybrid.mint(timestamp)
         self._issue_limit = self.store.timestamp_limit()
         return self._last_issued

@@ -61,6 +61,7 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
+from sadik.node.data.batch_store import AFTER_QUORUM_READ, BEFORE_QUORUM_READ, NO_QUORUM_READ
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
@@ -455,14 +456,12 @@ class BatchCoordinator:
         """Apply a batch to the local replica, and return the ticket of its write, or 0 if none."""
         if pending.stored is None or not pending.batch.has_place(_HERE):
             return 0
+        if not self._has_replicas:
+            stage = NO_QUORUM_READ
+        else:
+            stage = AFTER_QUORUM_READ if source == _ASKED else BEFORE_QUORUM_READ
         try:
-            # With other replicas, an operation that depends on the old value runs only after its quorum read.
-            # The third argument makes the kernel skip such operations and mark them as ASKING. The fourth
-            # tells it that the read has happened, so that it runs them, and backdates the updates.
-            has_asked = self._has_replicas and source == _ASKED
-            ticket = self._store.apply(
-                pending.batch, pending.stored, self._has_replicas and not has_asked, has_asked
-            )
+            ticket = self._store.apply(pending.batch, pending.stored, stage)
         except StorageError as error:
             self._fail_writes(pending, source, error)
             ticket = 0

@@ -6,7 +6,8 @@ from sadik.kernels.native.batch cimport Batch
 from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.coordinator.contexts cimport Contexts
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
-from sadik.node.data.records cimport DotSource, Record
+from sadik.node.data.dot_source cimport DotSource
+from sadik.node.data.records cimport Record
 
 cdef int _CONTEXT_GET, _SIBLINGS_MAX
 

@@ -21,7 +21,8 @@ from sadik.kernels import contexts, typed, versions
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.writes import check_version_set
-from sadik.node.data.records import DotSource, Record
+from sadik.node.data.dot_source import DotSource
+from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 
 _ANSWER: Final = struct.Struct("<HH")

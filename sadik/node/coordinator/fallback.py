@@ -36,8 +36,9 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.refusals import leave, leave_to_slow_path
 from sadik.node.coordinator.writes import is_delete
+from sadik.node.data.dot_source import DotSource, draw_actor
 from sadik.node.data.items import Item
-from sadik.node.data.records import DotSource, Record, draw_actor
+from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums import selection
 from sadik.node.repair.hints.store import HintStore

@@ -17,7 +17,10 @@ from sadik.kernels import typed, versions
 
 UNIT: Final = 10**17
 LIMIT: Final = (1 << 63) * UNIT
-"""The exclusive upper bound of a sum."""
+"""The exclusive upper bound of an amount.
+
+Commands check it before they increment. Concurrent increments may still exceed it, so ``add_up`` does not.
+"""
 
 _SCORE: Final = struct.Struct("<d")
 """The payload of a sorted set's member, a double."""
@@ -25,7 +28,10 @@ _NUMBER: Final = re.compile(rb"(-?)(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,17}))?")
 
 
 def units_of(text: bytes) -> int | None:
-    """Parse a decimal number into units; None if the text is no such number, or out of range."""
+    """Parse a decimal number into units; None if the text is no such number, or out of range.
+
+    The syntax is that of INCRBYFLOAT. It is wider than that of an integer, and includes "-0".
+    """
     # A shortcut for small whole numbers, which cannot be out of range.
     if len(text) <= 18 and text.isdigit() and (len(text) == 1 or not text.startswith(b"0")):
         return int(text) * UNIT

@@ -9,7 +9,8 @@ from sadik.kernels.native.merkle cimport Forest
 from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.change_feed cimport ChangeFeed
 from sadik.node.data.records cimport Record, RecordOwner
-from sadik.node.data.timestamps cimport Backdating, TimestampBound
+from sadik.node.data.timestamp_bound cimport TimestampBound
+from sadik.node.data.timestamps cimport Backdating
 from sadik.node.data.observer cimport WriteObserver
 from sadik.node.data.memory cimport MemoryLimit
 from sadik.node.data.trees cimport Trees
@@ -53,8 +54,8 @@ cdef class BatchStore(RecordOwner):
     cpdef batch_of(self, records)
     @cython.locals(record=Record, timestamp_last=uint64_t)
     cpdef commit_batch(self, Batch batch, records)
-    @cython.locals(span=BatchSpan)
-    cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
+    @cython.locals(span=BatchSpan, has_replicated_writes=bint, defers_creations=bint)
+    cpdef apply(self, Batch batch, stored, stage=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=BatchSpan, now_ms=int64_t)
     cpdef _merge(self, Batch batch)

@@ -34,12 +34,14 @@ from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.change_feed import ChangeFeed
+from sadik.node.data.dot_source import DotSource, draw_actor
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
 from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
-from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
-from sadik.node.data.timestamps import GAP, TimestampBound
+from sadik.node.data.records import Record, RecordOwner
+from sadik.node.data.timestamp_bound import TimestampBound
+from sadik.node.data.timestamps import BACKDATING_ROOM
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.log_engine import cold_reads_of
@@ -49,6 +51,21 @@ NOT_STORED: Final = 5
 """The status of a version set that the engine failed to store. ``replica.merge`` defines the others."""
 NO_MEMORY: Final = 6
 """The status of a version set that was rejected because the node's memory is full."""
+
+# The stages at which ``apply`` runs a batch.
+NO_QUORUM_READ: Final = 0
+"""No other replica is asked, as on a single node. All operations run, and none is backdated."""
+BEFORE_QUORUM_READ: Final = 1
+"""Operations that would create a collection are skipped, and marked as ASKING in ``Batch.routing``."""
+AFTER_QUORUM_READ: Final = 2
+"""The keys were just read from a quorum. All operations run, and the updates are backdated."""
+
+DUE_REVIVED: Final = 0
+"""The ``Batch.due`` of a key whose collection a merge has revived.
+
+That column has the Unix ms at which the garbage collector must look at each record, or -1. It is the time of
+the merge for a key whose elements the merge has hidden.
+"""
 _NEVER_MS: Final = (1 << 63) - 1
 
 RunContext = Callable[[DotSource | None, columns.Batch, int, int, bytes | None], tuple[bytes, bytes] | None]
@@ -65,12 +82,18 @@ class BatchSpan:
         self.writes = writes
 
 
+def _reject(batch: columns.Batch, first: int, stop: int) -> None:
+    """Empty some incoming version sets, so that ``replica.merge`` skips them with the status INVALID."""
+    batch.payload_lengths[8 * first : 8 * stop] = bytes(8 * (stop - first))
+
+
 class BatchStore(RecordOwner):
     """Runs batches on a storage engine, and keeps the indexes and Merkle trees consistent with it.
 
     Attributes:
         actor: The actor ID in this node's dots. A new one is drawn at each start, and whenever stored version
             sets were discarded or lost.
+        horizon: The timestamp below which tombstones may be purged by age. ``Store`` sets it.
         backdating: Limits how far back an update's timestamp may lie (``timestamps.py``, ``fence.py``).
         bound: A persistent upper bound of every timestamp on this disk, including those of earlier runs.
         applied_at: The wall clock at the latest ``apply``, as a timestamp. By it, read repair recognises this
@@ -115,7 +138,7 @@ class BatchStore(RecordOwner):
         self.changes = ChangeFeed(engine)
         self.run_context: RunContext = lambda *_: None
         self._losses = LossWatch(engine)
-        RecordOwner.__init__(self, draw_actor(entropy), 0)
+        RecordOwner.__init__(self, draw_actor(entropy), horizon=0)
 
     def set_observer(self, observer: WriteObserver) -> None:
         self.observer = observer
@@ -151,12 +174,10 @@ class BatchStore(RecordOwner):
         return self.buckets.get(name) if bucket is None else bucket
 
     def _new_bucket(self, name: bytes, writes: bool, merging: bool) -> Bucket:
-        buckets = self.buckets
-        find: Callable[[bytes], Bucket] = (
-            buckets.get if not writes else buckets.for_merge if merging else buckets.for_write
-        )
+        if not writes:
+            return self.buckets.get(name)
         try:
-            return find(name)
+            return self.buckets.for_merge(name) if merging else self.buckets.for_write(name)
         except StorageError as error:
             self.write_error = error
             raise
@@ -205,10 +226,12 @@ class BatchStore(RecordOwner):
         replies.
         """
         count = batch.count
+        # For each operation, the index of the batch's last earlier write to the same record, or -1.
         previous_write = np.frombuffer(batch.previous, np.int32, count)
         lengths = np.frombuffer(batch.payload_lengths, np.int64, count)
         kinds = np.frombuffer(batch.kinds, np.uint8, count)
         appends = kinds == columns.APPEND
+        # The result of an APPEND is estimated as the batch's longest payload plus all its APPENDs so far.
         lengths = np.where(appends, (lengths * appends).cumsum() + batch.longest, lengths)
         repeated = np.where((previous_write >= 0) & (kinds == columns.GET), lengths[previous_write], 0)
         within = int(np.searchsorted(repeated.cumsum(), self.read_bytes_max, side="right"))
@@ -297,33 +320,33 @@ class BatchStore(RecordOwner):
             record.changed = False
         return ticket
 
-    def apply(
-        self, batch: columns.Batch, stored: ReadBatch, asks: bool = False, has_asked: bool = False
-    ) -> int:
+    def apply(self, batch: columns.Batch, stored: ReadBatch, stage: int = NO_QUORUM_READ) -> int:
         """Execute the reads and writes of a batch in order on its version sets, and store the results.
 
         Args:
             stored: The result of ``read`` for this batch.
-            asks: Operations that would create a collection need a quorum read first. They are skipped, and
-                marked as ASKING in ``Batch.routing``.
-            has_asked: The keys were just read from a quorum, so updates are backdated (``timestamps.py``).
+            stage: ``NO_QUORUM_READ``, ``BEFORE_QUORUM_READ`` or ``AFTER_QUORUM_READ``.
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:
             StorageError: Nothing was stored.
         """
-        # Either flag implies other replicas. Their updates are backdated to just above the previous write of
-        # a key, and must stay below a SET of this batch even within one millisecond. The gap leaves room.
-        gap = GAP if batch.writes and (asks or has_asked) else 0
-        timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
+        has_replicated_writes = batch.writes > 0 and stage != NO_QUORUM_READ
+        room = BACKDATING_ROOM if has_replicated_writes else 0
+        timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(room + batch.count)
+        timestamp_first += room
         self.applied_at = now_ms << TIMESTAMP_LOGIC_BITS
-        timestamp_first, earliest, series_earliest = timestamp_first + gap, 0, 0
-        if has_asked or (gap and columns.ADD in batch.kinds):
-            # Compute how far back an update, and a new series of increments, may be dated. 0 is not at all.
-            # An increment (ADD) is backdated too, although it runs without a quorum read before it.
-            backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
+        # How far back an update, and a new series of increments, may be dated. 0 is not at all.
+        update_earliest = series_earliest = 0
+        # An increment (ADD) is backdated too, although it runs without a quorum read before it.
+        if stage == AFTER_QUORUM_READ or (has_replicated_writes and columns.ADD in batch.kinds):
+            backdating = self.backdating
+            is_cache = True in [span.bucket.evicts for span in batch.spans]
             series_earliest = backdating.series_earliest(timestamp_first, is_cache)
-            earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min)
+            update_earliest = max(
+                backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min
+            )
+        defers_creations = stage == BEFORE_QUORUM_READ
         timestamp_last = replica.apply(
             batch,
             stored,
@@ -332,8 +355,8 @@ class BatchStore(RecordOwner):
             timestamp_limit,
             now_ms,
             self._value_bytes_max,
-            asks,
-            earliest,
+            defers_creations,
+            update_earliest,
             series_earliest,
             partial(self.run_context, self, batch, now_ms) if batch.has_contexts() else None,
         )
@@ -347,17 +370,20 @@ class BatchStore(RecordOwner):
     def merge(self, batch: columns.Batch) -> int:
         """Merge version sets of other nodes into the stored ones.
 
-        The batch gets the statuses of ``replica.merge``.
+        The batch gets the statuses of ``replica.merge``. A set for a strongly consistent bucket, or with a
+        digest of another generation of its bucket, gets ``replica.INVALID``. Its sender treats that like any
+        other refusal, and does not count the set as stored.
 
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:
             MemoryFull: Some sets have the status ``NO_MEMORY``. The others are merged, up to ``ticket_last``.
-            StorageError: All sets have the status ``NOT_STORED``.
+            StorageError: All sets have the status ``NOT_STORED``, even if a first part was stored. That is
+                safe, because merging a set again changes nothing.
         """
         try:
-            self.lay_out(batch, True)
-            refused = self._skip_growing_sets(batch) if self.memory.is_overfull else None
+            self.lay_out(batch, merging=True)
+            refused = self._reject_growing_sets(batch) if self.memory.is_overfull else None
             ticket = self._merge(batch)
         except StorageError:
             batch.status[:] = bytes((NOT_STORED,)) * batch.count
@@ -368,21 +394,21 @@ class BatchStore(RecordOwner):
             raise self.memory.error()
         return ticket
 
-    def _skip_growing_sets(self, batch: columns.Batch) -> list[int]:
-        """Blank out version sets that need more memory, so the merge skips them. Returns their indices."""
+    def _reject_growing_sets(self, batch: columns.Batch) -> list[int]:
+        """Reject the version sets that need more memory, and return their indices."""
         refused = growing_sets(self.engine, batch)
         for index in refused:
-            batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
+            _reject(batch, index, index + 1)
         return refused
 
-    def _skip_misplaced_sets(self, batch: columns.Batch) -> None:
-        """Blank out version sets hashed for another generation of their bucket, as a late hint's may be."""
+    def _reject_misplaced_sets(self, batch: columns.Batch) -> None:
+        """Reject the version sets hashed for another generation of their bucket, as a late hint's may be."""
         received = bytes(batch.digests)
         hash_names(batch, self.buckets.placement_rules, self.buckets.hasher)
         if batch.digests != received:
             for index in range(batch.count):
                 if not received.startswith(batch.digest(index), DIGEST_BYTES * index):
-                    batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
+                    _reject(batch, index, index + 1)
 
     def _merge(self, batch: columns.Batch) -> int:
         """Do the work of ``merge`` on a batch whose buckets are resolved."""
@@ -393,10 +419,10 @@ class BatchStore(RecordOwner):
             if span.bucket.generation or span.bucket.is_sealed:
                 may_be_misplaced = True
             if span.bucket.is_strong:
-                # Only the leader writes to a strongly consistent bucket. A blank set is rejected as invalid.
-                batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
+                # Only the leader writes to a strongly consistent bucket.
+                _reject(batch, span.first, span.stop)
         if may_be_misplaced:
-            self._skip_misplaced_sets(batch)
+            self._reject_misplaced_sets(batch)
         stored = self.read(batch)
         now_ms = max(0, wall_ms(self.clock))
         timestamp_limit = limit_at(now_ms, self._offset_max_ms)
@@ -411,7 +437,7 @@ class BatchStore(RecordOwner):
             rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
             # ``link`` chains the operations on the same record, so that each sees the result of the previous.
             rest.link()
-            self.lay_out(rest, True)
+            self.lay_out(rest, merging=True)
             stored = self.read(rest)
             timestamp_last, unreadable = replica.merge(rest, stored, timestamp_limit, now_ms)
             if timestamp_last:
@@ -426,7 +452,9 @@ class BatchStore(RecordOwner):
         """Request the repair of unreadable records that a merge has overwritten, possibly with older data."""
         # An engine with unverified data reports every new key as unreadable, and the node then runs
         # anti-entropy on all of its data anyway.
-        for index in range(0 if self.engine.in_doubt else stored.taken):
+        if self.engine.in_doubt:
+            return
+        for index in range(stored.taken):
             if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
                 self.note_unreadable(batch.digest(index))
 
@@ -434,12 +462,12 @@ class BatchStore(RecordOwner):
         self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int, now_ms: int
     ) -> int:
         self._store(batch, timestamp_last, timestamp_limit)
-        if batch.has_due(0, 0) or batch.has_due(now_ms, now_ms):
-            self.note_due(batch, now_ms)
+        if batch.has_due(DUE_REVIVED, DUE_REVIVED) or batch.has_due(now_ms, now_ms):
+            self.report_merged_collections(batch, now_ms)
         return self.ticket_last
 
-    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
-        """A hook after a merge that may have ended or revived a collection (``Batch.due`` is now, or 0)."""
+    def report_merged_collections(self, batch: columns.Batch, now_ms: int) -> None:
+        """A hook after a merge at ``now_ms`` that may have revived a collection, or hidden its elements."""
 
     def _store(self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int) -> int:
         """Write a batch's version sets to the engine, update all derived state, and return the ticket.
@@ -457,7 +485,7 @@ class BatchStore(RecordOwner):
             self.changes.prepare(batch)
         try:
             # The bound is logged before the write, so that a crash cannot keep the write and lose its bound.
-            if timestamp_last >= self.bound.stamp:
+            if timestamp_last >= self.bound.ceiling:
                 self.bound.cover(timestamp_last)
             # A flush may discard a bucket's whole space only if its timestamp covers ``newest``.
             for span in batch.spans:
@@ -482,7 +510,7 @@ class BatchStore(RecordOwner):
         if has_listeners:
             self.changes.notify(batch)
         self.observer.update(batch)
-        # ``due`` has the time at which the garbage collector must look at each record, if there is one.
+        # Schedule the garbage collector for all records that are due at any time.
         if batch.has_due(0, _NEVER_MS):
             self.deadlines.add(batch.count, batch.digests, batch.due)
         if self.trees is not None:
@@ -495,12 +523,13 @@ class BatchStore(RecordOwner):
         before: Buffer
         after: Buffer
         for span in batch.spans:
-            digests, before, after, first = batch.digests, batch.before, batch.after, span.first
+            digests, before, after = batch.digests, batch.before, batch.after
+            first = span.first
             if first:
                 digests = memoryview(digests)[DIGEST_BYTES * first :]
                 before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
-            # ``Trees.update`` leaves out the keys that a running scan has yet to count. Without one, skip it.
             if trees.scan is None:
+                # This is a shortcut of ``Trees.update``, which only adds a filter for a running scan.
                 forest = trees.forest(span.bucket.n)
                 forest.update_many(span.stop - first, digests, before, after)
             else:

@@ -9,6 +9,7 @@ census may be purged after a *partial proof* among the connected members. ``purg
 census by scanning the store, and runs these proofs.
 
 Invariant: the set may have false positives, but never false negatives, which could resurrect deleted data.
+That holds once the scan is complete, and only then does the census become ``Store.census``.
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ from zlib import crc32
 
 from sadik.kernels import versions
 from sadik.node.buckets.bucket import ELEMENTS
-from sadik.node.data.items import KEY_DIGEST_BYTES, Item, key_bytes
+from sadik.node.data.items import KEY_DIGEST_BYTES, Item, is_element
 from sadik.node.data.pruning import is_proven
 
-_FOREIGN: Final = 256
-"""A reserved actor ID. In a version vector it marks a write that may supersede an absent member's value."""
+_ABSENT_MARK: Final = 256
+"""A reserved actor ID. In a version vector it marks a write that may supersede an absent member's value.
+
+Real actors are random 64-bit numbers, so any small unused number serves. It is stored, and must not change.
+"""
 
 
 class Census:
@@ -47,9 +51,10 @@ class Census:
         self._pinned: set[bytes] = set()
 
     def add_page(self, records: Sequence[tuple[bytes, int]]) -> None:
-        """Add the scan's next page of (digest, space or 0 if unknown) pairs, in ascending order.
+        """Add the scan's next page of (digest, space or 0 if unknown) pairs: ascending, and not empty.
 
-        An element also adds its key, whose tombstone would hide it.
+        Every record adds the first half of its digest, which stands for its key, whose tombstone would hide
+        an element. So ``has`` finds a key in the first page that has any record of it.
         """
         keys = dict.fromkeys(digest[:KEY_DIGEST_BYTES] for digest, _ in records)
         # A record of unknown space may be an element, so it is entered in both forms.
@@ -64,29 +69,29 @@ class Census:
 
     def has(self, digest: bytes, name: bytes) -> bool:
         """Return True if a record may be in the census. Keys are looked up by half their digest."""
-        lookup = digest if key_bytes(name) < len(name) else digest[:KEY_DIGEST_BYTES]
+        lookup = digest if is_element(name) else digest[:KEY_DIGEST_BYTES]
         page = bisect_left(self._page_ends, lookup)
         # A match that straddles two fingerprints is only one more false positive.
         is_scanned = page < len(self._pages) and _fingerprint(lookup) in self._pages[page]
         return is_scanned or digest in self._pinned
 
-    def may_purge(self, item: Item, proven: int) -> bool:
-        """Return True for a tombstone below ``proven`` that cannot supersede a value on an absent member."""
+    def may_purge(self, item: Item, below: int) -> bool:
+        """Return True for a tombstone ``below`` a proof that cannot supersede a value on an absent member."""
         digest, name, stored = item
         return (
             versions.is_dead(stored)
             and not self.has(digest, name)
-            and is_proven(stored, proven)
-            and _FOREIGN not in dict(versions.context(stored))
+            and is_proven(stored, below)
+            and _ABSENT_MARK not in dict(versions.context(stored))
         )
 
 
 def marked_foreign(context: versions.Entries) -> versions.Entries:
     """Mark a context that a client may have brought from the other side of a network partition.
 
-    A tombstone that is written with it is kept until a proof by all members.
+    A tombstone that is written with it is kept until a proof by all members. The context must not be empty.
     """
-    return sorted({**dict(context), _FOREIGN: max(timestamp for _, timestamp in context)}.items())
+    return sorted({**dict(context), _ABSENT_MARK: max(timestamp for _, timestamp in context)}.items())
 
 
 def _fingerprint(digest: bytes) -> bytes:

@@ -4,6 +4,9 @@ Clients, repair, expiry and eviction all write through the store, so a listener 
 calls ``prepare`` before a write and ``notify`` after it. Without listeners, it only checks one flag per
 batch. A record *ends* when it expires, is evicted or is removed.
 
+``prepare`` leaves its results in the feed, so each ``notify`` needs its own ``prepare``, and a listener must
+not write to the store.
+
 | listener | listens to |
 |---|---|
 | waiting clients and WATCH (``wakeups.py``, ``watch_marks.py`` in ``features/collections``) | single keys |
@@ -22,7 +25,7 @@ from typing import Any, Final
 from sadik.errors import CorruptRecord
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.data.items import Item, bucket_of, key_bytes, token_of
+from sadik.node.data.items import Item, bucket_of, is_element, token_of
 from sadik.storage.engine import Engine, Entry
 
 KeyListener = Callable[[bytes, bytes, bytes], None]
@@ -71,7 +74,7 @@ class ChangeFeed:
         self.has_listeners = True
 
     def unlisten(self, token: int, listener: KeyListener) -> None:
-        """Undo ``listen``."""
+        """Undo ``listen``. The listener must be listening to this token."""
         listeners = self._key_listeners.pop(token)
         if len(listeners) > 1:
             self._key_listeners[token] = tuple([other for other in listeners if other != listener])
@@ -85,7 +88,7 @@ class ChangeFeed:
         self._note_listeners()
 
     def listen_to_ends(self, listener: EndListener | None) -> None:
-        """Report each record before it expires or is evicted. This adds a read to each write."""
+        """Report each record before it ends. This adds a read to each write."""
         self._end_listener = listener
         self._note_listeners()
 
@@ -110,7 +113,9 @@ class ChangeFeed:
 
     def track_removal(self, removed: Sequence[bytes]) -> None:
         """Collect the names of some records for ``track``, before the engine removes them."""
-        for entry in self._engine.entries(b"".join(removed)) if self._tracked and removed else ():
+        if not (self._tracked and removed):
+            return
+        for entry in self._engine.entries(b"".join(removed)):
             if entry.name and (bucket := bucket_of(entry.name)) in self._tracked:
                 self._tracked[bucket][entry.digest] = entry.name
 
@@ -147,9 +152,9 @@ class ChangeFeed:
                 continue
             if self._end_listener is not None and (end := self._end_listener(entry, new_set)) is not None:
                 self._ends.append(end)
-            # Do not report an element without an expiry. It is only removed once its key has hidden it.
-            is_key = key_bytes(entry.name) == len(entry.name)
-            if not new_set and (is_key or versions.next_expiry(entry.value, -1) >= 0):
+            # An element without an expiry is removed only after its key has hidden it, and that change of the
+            # key was reported already.
+            if not new_set and (not is_element(entry.name) or versions.next_expiry(entry.value, -1) >= 0):
                 self._removed.append((digest, entry.name, b""))
 
     def notify(self, batch: columns.Batch | None) -> None:
@@ -162,9 +167,11 @@ class ChangeFeed:
             for i in _with_listeners(batch, self._filter, self._key_listeners):
                 if stored := batch.set(i):
                     self._notify_key(batch.digest(i), batch.name(i), stored)
-            for bucket, first, stop, _ in batch.buckets() if self._bucket_listeners or self._tracked else ():
+        if batch is not None and (self._bucket_listeners or self._tracked):
+            for bucket, first, stop, _ in batch.buckets():
                 if bucket in self._tracked:
-                    self._tracked[bucket].update([item[:2] for item in _written(batch, first, stop)])
+                    for digest, name, _ in _written(batch, first, stop):
+                        self._tracked[bucket][digest] = name
                 if bucket in self._bucket_listeners:
                     by_bucket.setdefault(bucket, []).extend(_written(batch, first, stop))
         for bucket, items in by_bucket.items():

@@ -8,14 +8,18 @@ timestamp, so the failed update could later replace the acknowledged one.
 Each change of coordinators therefore raises a *fence*: a timestamp above all existing versions. Nodes
 exchange it in their takeover views (``node/takeover``), and keep the maximum. The fence has three effects:
 
-- The first update of a version below the fence *skips* ``STEP`` timestamps for each recent change. That puts
-  it above the failed updates. The skip is far smaller than clock skew, so a blind write that the update
-  missed still wins.
-- An update of a much older version is backdated by at most ``reach_ms``. Right after a change, that limit is
-  halved (``timestamp_min``), which also puts it above the failed updates.
-- The hybrid clock advances past the fence, which orders the writes that are not backdated.
+1. The first update of a version below the fence *skips* ``STEP`` timestamps for each recent change. Suppose
+   that the version has the timestamp 1000, and the old coordinator's failed updates 1001 and 1002. The new
+   coordinator's update gets 1000 + 4096. The skip is far smaller than clock skew, so a blind write that the
+   update missed still wins. No skip goes beyond the fence, which is itself above the failed updates.
+2. An update of a much older version is backdated by only the *reach* (``reach_ms``), so one that failed at
+   the time t has the timestamp t - reach. Later updates get at least fence - reach / 2 (``timestamp_min``).
+   That is greater if t < fence + reach / 2, which allows for an old coordinator that stops late.
+3. The hybrid clock advances to a fence that is 1 ms or more ahead, which orders the writes that are not
+   backdated. The wall clock passes a nearer fence by itself within that millisecond.
 
-A *series* is one actor's sequence of increments of a counter, whose start is backdated too.
+A *series* is one actor's sequence of increments of a counter, whose start is backdated too. A *cache* is a
+bucket with eviction.
 """
 
 from __future__ import annotations
@@ -29,12 +33,16 @@ from sadik.kernels import versions
 from sadik.node.data.timestamps import Backdating
 
 STEP: Final = 4096
-"""How many unreplicated updates of one record the next coordinator outranks. As a time, this is 1/16 ms."""
+"""The length of a skip, which is 1/16 ms.
+
+Each backdated update takes the next timestamp, so a skip passes this many failed updates of one record.
+"""
 SERIES_REACH: Final = timestamp_at(500)
 """The maximum by which the start of a series of increments is backdated.
 
 An expired value hides the series that start before its expiry, and one replica may still have a value that
-the others have removed. So this is the garbage collector's ``GRACE_MS`` minus the default clock skew.
+the others have removed. So this is the garbage collector's ``GRACE_MS`` (1000) minus the default
+``--clock-offset-max-ms`` (500), and must shrink if the grace does.
 """
 _SKIPPED_MAX: Final = 16_384
 """The number of records whose skip is remembered. Beyond that, a record may skip a second time."""
@@ -45,7 +53,7 @@ class FencedBackdating(Backdating):
 
     Attributes:
         fence: A timestamp above all versions that existed at the latest change.
-        changes: The number of changes since the last quiet period of ``reach_ms``.
+        changes: The number of recent changes: those since the last pause of ``reach_ms`` between two fences.
         timestamp_min: The lowest timestamp that any update may get.
     """
 
@@ -67,15 +75,17 @@ class FencedBackdating(Backdating):
         fence = max(timestamp for timestamp in candidates if timestamp <= limit) + STEP
         # After two quick changes, the second coordinator's failed update has itself skipped one ``STEP``, so
         # the third coordinator must skip two.
-        self._set_fence(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
+        earlier_changes = self.changes if self._is_recent(self.fence, fence) else 0
+        self._set_fence(fence, earlier_changes + 1)
 
     def merge_fence(self, fence: int, changes: int) -> None:
         """Merge another node's fence, unless it comes from a wrong clock."""
-        if fence <= self._hybrid.limit():
-            latest, fences = max(fence, self.fence), [(fence, changes), (self.fence, self.changes)]
-            self._set_fence(
-                latest, max(count for timestamp, count in fences if self._is_recent(timestamp, latest))
-            )
+        if fence > self._hybrid.limit():
+            return
+        latest = max(fence, self.fence)
+        theirs = changes if self._is_recent(fence, latest) else 0
+        ours = self.changes if self._is_recent(self.fence, latest) else 0
+        self._set_fence(latest, max(theirs, ours))
 
     def _is_recent(self, earlier: int, fence: int) -> bool:
         return fence - earlier <= timestamp_at(self.reach_ms)
@@ -83,15 +93,20 @@ class FencedBackdating(Backdating):
     def _set_fence(self, fence: int, changes: int) -> None:
         if (fence, changes) == (self.fence, self.changes):
             return
-        self.fence, self.changes, self._skipped = fence, changes, {}
+        self.fence, self.changes = fence, changes
+        self._skipped = {}
         self.timestamp_min = max(0, fence - timestamp_at(self.reach_ms // 2))
-        # Advance the hybrid clock only to a fence that is at least 1 ms ahead. A nearer fence may come from
-        # this node's own wrong clock, and the hybrid clock never goes back.
+        # A fence less than 1 ms ahead may be just this node's own wall clock plus ``STEP``. If that clock is
+        # an hour fast, the hybrid clock, which never goes back, would keep the error after its correction.
         if self._hybrid.wall() + timestamp_at(1) <= fence <= self._hybrid.limit():
             self._hybrid.advance(fence)
 
     def note_unreachable(self, count: int) -> None:
-        """Record the number of unreachable nodes. Two may form a quorum that accepts writes of its own."""
+        """Record the number of unreachable nodes. Two or more count as a network partition.
+
+        They may form a majority or a sloppy quorum, which accepts writes of its own. A single node could do
+        so only with W=1, where no read is promised to see those writes, so it is taken to be down.
+        """
         if count > 1:
             self._partition_ended = TIMESTAMP_MAX
         elif self._partition_ended == TIMESTAMP_MAX:
@@ -102,6 +117,8 @@ class FencedBackdating(Backdating):
 
         A series stays above the fence, because a failed update would otherwise hide all its increments. It is
         not backdated into a network partition either, where an earlier DEL on the other side would hide them.
+
+        A result at or above ``fresh``, as during a partition, means that the series is not backdated.
         """
         return max(fresh - SERIES_REACH, self.fence, self._partition_ended, self.evicted if is_cache else 0)
 
@@ -119,15 +136,21 @@ class FencedBackdating(Backdating):
         if known >= self.fence:
             # This version was written after the change, so it already outranks the failed updates.
             return known + 1
-        if self._skipped.get(digest, self.fence) <= known:
-            # The record has skipped before. But a transaction may rerun on newer data, so that skip counts
-            # only if this node wrote the version that was read.
-            entries = versions.context(stored)
-            if (actor, known) in entries or (versions.ephemeral(actor), known) in entries:
-                return known + 1
+        if self._has_skipped(digest, stored, known, actor):
+            return known + 1
+        after_skip = min(known + self.changes * STEP, self.fence)
+        timestamp = max(after_skip, self.timestamp_min)
         if len(self._skipped) >= _SKIPPED_MAX:
             self._skipped.clear()
-        timestamp = self._skipped[digest] = max(
-            self.timestamp_min, min(known + self.changes * STEP, self.fence)
-        )
+        self._skipped[digest] = timestamp
         return timestamp
+
+    def _has_skipped(self, digest: bytes, stored: bytes, known: int, actor: int) -> bool:
+        """Return True if the version ``known`` is the result of this node's skip, or follows it."""
+        skipped_to = self._skipped.get(digest)
+        if skipped_to is None or known < skipped_to:
+            return False
+        # The transaction that skipped may have been rerun on another node's newer version, without storing
+        # its write. So the skip counts only if this node wrote the version that was read.
+        entries = versions.context(stored)
+        return (actor, known) in entries or (versions.ephemeral(actor), known) in entries

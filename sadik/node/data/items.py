@@ -56,12 +56,12 @@ class HashedKey(NamedTuple):
 
 
 def digest_in(bucket: Bucket, name: bytes) -> bytes:
-    """The digest under which a bucket's key, or an element of one, is stored."""
+    """The digest of a record's full name. For a bare key, use ``digest_in_bucket``."""
     return digest.name_digest(name, bucket.rule, bucket.hasher)
 
 
 def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
-    """The digest under which a bucket's key is stored."""
+    """The digest of a key, as a client names it. For a record's full name, use ``digest_in``."""
     return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
 
 
@@ -76,6 +76,11 @@ def hash_names(batch: columns.Batch, placement_rules: bytes, hasher: Hasher | No
 def key_bytes(name: bytes) -> int:
     """The length of the part of a record's name that holds the bucket and the key."""
     return 3 + name[0] + int.from_bytes(name[1 + name[0] : 3 + name[0]], "big")
+
+
+def is_element(name: bytes) -> bool:
+    """Return True for the name of a collection's element, and False for that of a key."""
+    return key_bytes(name) < len(name)
 
 
 def bucket_of(name: bytes) -> bytes:
@@ -110,10 +115,14 @@ def has_value(view: typed.View) -> bool:
 
 
 def is_flushed_or_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
-    """Return True for a version set that each replica removes independently, without a tombstone."""
+    """Return True for a version set that has nothing left to show, and that each replica removes by itself.
+
+    Reads do not repair such a set. In an ``lww`` bucket the garbage collector may still turn it into a
+    tombstone, which anti-entropy then spreads.
+    """
     return versions.timestamp_max(stored) <= flushed_at or 0 < versions.all_gone_at(stored) <= now_ms
 
 
 def token_of(digest: bytes) -> int:
-    """The first 64 bits of a digest, which a key and its elements share."""
+    """The half of a digest that a key and its elements share, as a lookup key. It is no ring position."""
     return int.from_bytes(digest[:8], "little")

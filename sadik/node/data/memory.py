@@ -20,12 +20,15 @@ from sadik.storage.engine import DIGEST_BYTES, Engine
 
 FULL: Final = "the memory is full"
 """The prefix of the error message, by which a node's status shows that its memory is full."""
-OVERFULL_SHARE: Final = 1.1
-_RESUME_SHARE: Final = 0.99
+OVERFULL_FACTOR: Final = 1.1
+_RESUME_FACTOR: Final = 0.99
 """A full node resumes below this fraction of its limit. Each flip would move its keys' coordination."""
 _READ_BYTES: Final = 1 << 20
 DELETED_IDS: Final = bytes((typed.STREAM,)), bytes((typed.STREAM,)) + bytes(16) + b"d"
-"""The element names of a stream's last ID and greatest deleted ID, which removing an entry writes."""
+"""The element names of a stream's last ID and greatest deleted ID, which removing an entry writes.
+
+The core cannot import them from ``features/collections/stream_records.py``, so a test compares the two.
+"""
 
 
 class MemoryLimit:
@@ -48,9 +51,9 @@ class MemoryLimit:
     def note(self, used_bytes: int, bytes_max: int) -> None:
         """Record the measured memory, and update whether the node is full or overfull."""
         self.used_bytes, self.bytes_max = used_bytes, bytes_max
-        # The comparisons with 0 make both flags False without a limit.
-        self.is_full = used_bytes > bytes_max * (_RESUME_SHARE if self.is_full else 1) > 0
-        self.is_overfull = used_bytes > bytes_max * OVERFULL_SHARE > 0
+        full_bytes = bytes_max * _RESUME_FACTOR if self.is_full else bytes_max
+        self.is_full = bytes_max > 0 and used_bytes > full_bytes
+        self.is_overfull = bytes_max > 0 and used_bytes > bytes_max * OVERFULL_FACTOR
 
     def error(self) -> MemoryFull:
         """Return the error for a rejected write. If this node is not full, a follower is (``full_terms``)."""
@@ -76,7 +79,10 @@ class MemoryLimit:
 
 
 def adds_data(name: bytes, before: bytes, after: bytes) -> bool:
-    """Return True if ``after`` has a value where ``before`` had none, or longer ones. A TTL adds nothing."""
+    """Return True if ``after`` has a value where ``before`` had none, or longer ones.
+
+    A TTL adds nothing. Nor do the ``DELETED_IDS`` of a stream, so that a full node can still trim it.
+    """
     if versions.is_dead(after) or _is_deleted_id(name):
         return False
     return not before or versions.is_dead(before) or _value_bytes(after) > _value_bytes(before)

@@ -14,7 +14,7 @@ from sadik.node.data.records import Record
 
 
 class WriteObserver:
-    """Sees every change of the local replica, once per batch. This base class keeps nothing."""
+    """Sees every change of the local replica, once per batch. This base class keeps no state."""
 
     def update(self, batch: columns.Batch) -> None:
         """Apply the writes of a batch that the engine has stored."""
@@ -29,5 +29,8 @@ class WriteObserver:
         """Drop all state, because a whole bucket was replaced."""
 
     def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
-        """Return True if this replica has a live element of a key."""
+        """Return True if this replica has a live element of a key.
+
+        The base class serves a node without the collections feature, which writes no elements.
+        """
         return False

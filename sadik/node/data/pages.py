@@ -40,13 +40,15 @@ def read_page(
         without: The spaces to skip.
     """
     scans: list[PackedScan] = []
-    for last, end in ranges:
-        if last < end and keys > 0 and size > 0:
-            scans.append(scan := engine.scan_packed(last, end, keys, size, without))
+    for after, end in ranges:
+        if after < end and keys > 0 and size > 0:
+            scan = engine.scan_packed(after, end, keys, size, without)
+            scans.append(scan)
             keys -= scan.taken + 1 + len(without) // _SPACES_PER_KEY
-            last, size = scan.last, size - size_of(scan)
-        if last < end:
-            return _joined(scans, last)
+            size -= size_of(scan)
+            after = scan.last
+        if after < end:
+            return _joined(scans, last=after)
     return _joined(scans, b"")
 
 
@@ -105,10 +107,11 @@ def fingerprints_of(page: PackedScan) -> bytearray:
 
 def placed_in(bucket: Bucket, page: PackedScan) -> PackedScan:
     """Return a page with its digests recomputed by the key placement of ``bucket``."""
-    starts, digests = offsets(page.name_lengths), bytearray(DIGEST_BYTES * page.taken)
-    names = page.taken, page.names, starts.tobytes(), np.diff(starts).tobytes(), digests
-    digest.name_digests(*names, bucket.hasher)
-    digest.apply_tags(*names, bucket.rule, bucket.hasher)
+    edges = offsets(page.name_lengths)
+    starts, lengths = edges.tobytes(), np.diff(edges).tobytes()
+    digests = bytearray(DIGEST_BYTES * page.taken)
+    digest.name_digests(page.taken, page.names, starts, lengths, digests, bucket.hasher)
+    digest.apply_tags(page.taken, page.names, starts, lengths, digests, bucket.rule, bucket.hasher)
     return page._replace(digests=digests)
 
 
@@ -127,8 +130,9 @@ def as_replacements(batch: columns.Batch, space: int, timestamp_limit: int) -> i
     # A merge into nothing leaves each set as it is, and fills the columns that the engine needs. With
     # -1 in ``previous``, a set is not merged with an earlier one for the same record either.
     batch.previous[:] = b"\xff" * len(batch.previous)
-    nothing = count, bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
-    return replica.merge(batch, nothing, timestamp_limit)[0]
+    statuses, data, data_offsets = bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
+    timestamp_last, _ = replica.merge(batch, (count, statuses, data, data_offsets), timestamp_limit)
+    return timestamp_last
 
 
 def shares(

@@ -1,15 +1,32 @@
 """Prunes a key's version set: removes the values and clock entries that no replica needs any more.
 
-These are pure functions for the garbage collector. ``collect`` handles strings, and ``prune_key`` handles
-counters and the keys of collections. ``kernels/reference/typed.py`` defines their values:
+These are pure functions for the garbage collector. ``prune_string`` handles strings, and ``prune_key``
+handles counters and the keys of collections. Their values are:
 
-- A *head* holds a key's kind, creation time, expiry and clear timestamp. Its payload is the clear timestamp
-  (u64), the creation (u64) and the kind (byte 16, which is 0 for a counter).
-- A *total* is the running sum of one actor's *series* of increments.
-- ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden.
+- A *head* holds a key's clear timestamp (u64), creation timestamp (u64), kind (u8; 0 for a counter) and
+  expiry. Concurrent writes leave several heads.
+- A *total* is the running sum of one actor's *series* of increments. A counter is the sum of its totals and
+  its *base value*, the string that it may have started from.
+- Strings and tombstones are *untyped*.
 
-A *horizon* is a timestamp below which all replicas are known, or assumed, to have all writes. Timestamps are
-milliseconds shifted left by 16 bits. An expired value becomes a tombstone of the kind EXPIRED.
+A reader (``look`` in ``kernels/reference/typed.py``) derives the key's state from all of them:
+
+    clear timestamp   the greatest of the untyped values' timestamps and the heads' clear timestamps. An
+                      expiry that has passed raises it. Totals and elements at or below it are hidden
+    kind              that of the head with the last creation above the clear timestamp
+    expiry            that of the newest head of that kind which sets one, or else of the newest string
+    earlier expiry    a head *renews* an expiry only if its creation precedes that expiry. Otherwise the key
+                      was created anew, and the earlier expiry still hides what was written before it
+
+An expired value becomes a tombstone of the kind EXPIRED, in one of three forms:
+
+    made from                expires_at_ms   metadata
+    a string                 -1              its ``proof_needed`` (u64)
+    the head of a counter    the head's      its clear timestamp (u64), by which a concurrent renewal wins
+    anything else            the value's     empty
+
+The parameters named ``*_horizon`` are timestamps below which all replicas have all writes, by a proof or by
+age. Timestamps are milliseconds shifted left by 16 bits.
 
 Invariant: pruning must not change what readers see, even after a merge with a replica that has not pruned. So
 a value that hides other values stays until the horizon, like a tombstone.
@@ -27,16 +44,15 @@ from blake3 import blake3
 
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
+from sadik.node.data.timestamps import EXPIRY_CHANGE_REACH
 
 _FOLD_STEP: Final = 1 << 42
 """A fold ends at a multiple of this many timestamps, which is 18.6 hours."""
 _SERIES_IDLE: Final = 864_000_000 << 16
 """Ten days in timestamps. ``typed.increment`` continues a series for this long after its last increment."""
-_BACKDATED: Final = 3_600_000 << 16
-"""An hour in timestamps. EXPIRE and PERSIST backdate a string by up to this much (``Record.expire``)."""
 
 
-def collect(
+def prune_string(
     stored: bytes,
     entries: versions.Entries,
     values: Sequence[versions.Value],
@@ -56,20 +72,19 @@ def collect(
         entry_horizon: Clock entries without values are dropped if the whole version set is older than this.
         lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
     """
-    visible = [value for value in values if value.stamp > flushed_at]
-    live = [
+    unflushed = [value for value in values if value.stamp > flushed_at]
+    # The unexpired values, and the tombstones that may not be purged yet.
+    needed = [
         value
-        for value in visible
+        for value in unflushed
         if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
         and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
     ]
-    # An expired value stays while it outranks a live one, which would otherwise become visible.
-    winner = max(((value.stamp, value.actor) for value in live), default=None)
-    kept = [
-        value
-        for value in visible
-        if winner is not None and (value in live or (value.stamp, value.actor) > winner)
-    ]
+    kept = []
+    if needed:
+        # An expired value stays while it outranks a needed one, which would otherwise become visible.
+        winner = max(map(_write_order, needed))
+        kept = [value for value in unflushed if value in needed or _write_order(value) > winner]
     pruned = stored if len(kept) == len(values) else versions.encode(entries, kept)
     # A set with only ephemeral actors (``versions.ephemeral``) needs no tombstone, because all that it has
     # replaced has expired too. With ``lww`` that holds only for a single actor: a merge may have dropped
@@ -78,9 +93,9 @@ def collect(
         return b""
     # Flushed values cannot come back, so their clock entries may be dropped.
     pruned = versions.forget(pruned, max(entry_horizon, flushed_at + 1))
-    if pruned and not kept and visible:
+    if pruned and not kept and unflushed:
         # Another replica may have an older concurrent value, which a tombstone must continue to hide.
-        newest = max(visible, key=lambda value: (value.stamp, value.actor))
+        newest = max(unflushed, key=_write_order)
         if newest.stamp >= tombstone_horizon:
             return versions.encode(entries, [expired_string(newest)])
     return pruned
@@ -90,18 +105,17 @@ def proof_needed(value: versions.Value) -> int:
     """Return the timestamp that a purge proof must exceed before it applies to a key with this value.
 
     A proof (``node/purging``) covers the writes that were made before its time. A backdated string may have
-    been written up to an hour after its timestamp, but not after its expiry. A counter or collection accepts
-    writes until its expiry.
+    been written up to an hour after its timestamp, but not after its expiry. The tombstone of an expired head
+    also hides the increments and elements that were written until that expiry.
     """
-    expiry = max(value.stamp, value.expires_at_ms << 16)
+    written_by = value.stamp + EXPIRY_CHANGE_REACH
     if value.kind == typed.EXPIRED:
-        # An expired head's tombstone keeps the expiry. A string's has the result in its metadata instead.
         if value.expires_at_ms >= 0:
-            return expiry
-        return int.from_bytes(value.metadata, "little") or value.stamp + _BACKDATED
+            return _ended_at(value)
+        return int.from_bytes(value.metadata, "little") or written_by
     if value.flags & versions.TOMBSTONE or value.kind in (typed.HEAD, typed.TOTAL):
         return value.stamp
-    return value.stamp + _BACKDATED if value.expires_at_ms < 0 else min(value.stamp + _BACKDATED, expiry)
+    return written_by if value.expires_at_ms < 0 else min(written_by, _ended_at(value))
 
 
 def is_proven(stored: bytes, proven: int) -> bool:
@@ -117,7 +131,7 @@ def expired_string(value: versions.Value) -> versions.Value:
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.EXPIRED, -1, needed, b"")
 
 
-def without_payloads(stored: bytes) -> bytes:
+def as_tombstones(stored: bytes) -> bytes:
     """Replace each value of a set by a tombstone with the same dot and expiry."""
     entries, values = versions.decode(stored)
     dead = [value._replace(flags=versions.TOMBSTONE, kind=0, metadata=b"", payload=b"") for value in values]
@@ -147,7 +161,12 @@ def _without_entries_of(entries: versions.Entries, expired: Iterable[versions.Va
 
 def _is_counter_value(value: versions.Value) -> bool:
     """Return True for a counter's total or base value that would survive a TTL renewal on any replica."""
-    return value.kind == typed.TOTAL or (not value.kind and value == base_without_expiry(value))
+    return value.kind == typed.TOTAL or _is_rewritten_base(value)
+
+
+def _is_rewritten_base(value: versions.Value) -> bool:
+    """Return True for a result of ``base_without_expiry``, which is the only string that it leaves as is."""
+    return not value.kind and value == base_without_expiry(value)
 
 
 def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> versions.Value:
@@ -160,7 +179,7 @@ def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> v
     if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not _collection_kind(newest):
         covered = [value for value in values if not _is_counter_value(value)]
         if all(value.kind == typed.HEAD and _clear_order(value) <= _clear_order(newest) for value in covered):
-            metadata = newest.payload[:8]
+            metadata = _clear_timestamp(newest).to_bytes(8, "little")
     return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
 
 
@@ -171,13 +190,13 @@ def expired_head(
     others = [value for value in values if value.kind != typed.TOTAL]
     if len(others) != 1:
         return None
-    _, timestamp, _, kind, expires_at_ms, _, _ = others[0]
-    if kind != typed.HEAD or timestamp <= flushed_at or not 0 <= expires_at_ms <= now_ms:
+    (head,) = others
+    if head.kind != typed.HEAD or head.stamp <= flushed_at or not 0 <= head.expires_at_ms <= now_ms:
         return None
-    visible_kind, _, cleared_at, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, False)
-    if visible_kind or has_total or cleared_at != max(timestamp, expires_at_ms << 16):
+    kind, _, cleared_at, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, element=False)
+    if kind or has_total or cleared_at != _ended_at(head):
         return None
-    tombstone = _tombstone_of(others[0], others)
+    tombstone = _tombstone_of(head, others)
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [tombstone])
 
 
@@ -196,87 +215,126 @@ def prune_key(
 
     Args:
         fold_horizon: Series that ended ten days before it are folded. The default is ``tombstone_horizon``.
-        flushed_at, tombstone_horizon, entry_horizon: As for ``collect``.
+        flushed_at, tombstone_horizon, entry_horizon: As for ``prune_string``.
     """
-    if len(values) == 1 and typed.glance(stored, flushed_at, now_ms, False)[0]:
-        # The key of most collections holds nothing but one head.
-        return versions.forget(stored, entry_horizon)
+    if len(values) == 1:
+        kind, *_ = typed.glance(stored, flushed_at, now_ms, element=False)
+        if kind:
+            # The key of most collections holds nothing but one head.
+            return versions.forget(stored, entry_horizon)
     view = typed.look(stored, flushed_at, now_ms)
-    heads = [value for value in values if value.kind == typed.HEAD and value.stamp > flushed_at]
-    # Strings and tombstones.
-    untyped = [
-        value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > flushed_at
-    ]
-    # Among equal timestamps, the string decides the expiry.
-    newest = max(
-        [*heads, *untyped],
-        key=lambda candidate: (candidate.stamp, candidate.kind != typed.HEAD, candidate.actor),
-        default=None,
+    # A view at time 0 has the clear timestamp as it would be without any expiry.
+    cleared_by_writes_at = typed.look(stored, flushed_at, 0).cleared_at
+    unflushed = [value for value in values if value.stamp > flushed_at]
+    heads = [value for value in unflushed if value.kind == typed.HEAD]
+    untyped = [value for value in unflushed if value.kind not in (typed.HEAD, typed.TOTAL)]
+    newest = max([*heads, *untyped], key=_expiry_order, default=None)
+    kept: set[versions.Value]
+    if newest is None:
+        kept = set()
+    elif view.kind or view.value or view.total is not None:
+        kept = {
+            newest,
+            *_heads_of_live_key(heads, cleared_by_writes_at),
+            *_untyped_of_live_key(untyped, cleared_by_writes_at, tombstone_horizon),
+        }
+    elif _ended_at(newest) < tombstone_horizon:
+        # The key is deleted or expired, and all replicas know.
+        kept = set()
+    elif newest.kind == typed.HEAD and not _ends_key_alone(newest, heads, untyped, view, flushed_at, now_ms):
+        # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
+        kept = {*heads, *untyped}
+    else:
+        kept = {newest if newest.flags & versions.TOMBSTONE else _tombstone_of(newest, values)}
+    entries, totals = _folded(
+        entries,
+        live_totals(values, view.cleared_at),
+        tombstone_horizon if fold_horizon is None else fold_horizon,
     )
-    kept: set[versions.Value] = set()
-    if view.kind or view.value or view.total is not None:
-        # The key is live. Keep the newest value for the expiry, the head with the greatest clear timestamp,
-        # and the last creation for the kind.
-        kept = {newest} if newest else set()
-        kept |= {max(heads, key=_clear_order)} if heads else set()
-        # The head of a counter creates no collection.
-        created = [head for head in heads if _collection_kind(head)]
-        kept |= {max(created, key=_creation)} if created else set()
-        # Keep the last expiry of each kind. Otherwise an expired collection would reappear.
-        # A view at time 0 has the clear timestamp as it would be without any expiry.
-        cleared_at = typed.look(stored, flushed_at, 0).cleared_at
-        expiries = [
-            head
-            for head in heads
-            if not _collection_kind(head) or (_sets_expiry(head) and _creation(head)[0] > cleared_at)
-        ]
-        kept.update({_collection_kind(head): head for head in sorted(expiries, key=_write_order)}.values())
-        # Keep concurrent expiries. Together they decide whether an earlier expiry has hidden what was written
-        # before the creation.
-        kept.update(head for head in expiries if head.stamp > cleared_at)
-        # Keep the string or tombstone that defines ``cleared_at``. Only the tombstone of a renewed counter
-        # lies above that, and it holds a clear timestamp.
-        kept.update(value for value in untyped if value.stamp >= cleared_at)
-        if (
-            last_untyped := max(untyped, key=_write_order, default=None)
-        ) and last_untyped.stamp >= tombstone_horizon:
-            kept.add(last_untyped)
-    elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
-        # The key is deleted or expired, but not yet below the horizon. One tombstone usually suffices.
-        is_deleted = newest.flags & versions.TOMBSTONE
-        kept = {newest if is_deleted else _tombstone_of(newest, values)}
-        alone = typed.look(_set_of(newest), flushed_at, now_ms)
-        creations = [_creation(head)[0] for head in heads if _collection_kind(head)]
-        is_ended_by_write = any(value.stamp >= min([view.cleared_at, *creations]) for value in untyped)
-        # A head's tombstone stands only for that head's own expiry. It is not enough if a SET or DEL has
-        # ended the key, or if the head alone would show a collection or hide less than the whole set does.
-        if newest.kind == typed.HEAD and (
-            is_ended_by_write or alone.kind or alone.cleared_at < view.cleared_at
-        ):
-            # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
-            kept = {*heads, *untyped}
-    # Keep the totals that still count, and fold those whose series have ended.
-    totals = live_totals(values, view.cleared_at)
-    fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
-    fold_end = max(0, fold_horizon - _SERIES_IDLE) // _FOLD_STEP * _FOLD_STEP
-    ended = [value for value in totals if value.stamp <= fold_end]
-    newest_ended = max((value.stamp for value in ended if value.actor != typed.FOLD), default=0)
-    if newest_ended:
-        # The fold's timestamp must not depend on the current time, because all nodes must agree on it.
-        fold_end = -(-newest_ended // _FOLD_STEP) * _FOLD_STEP
-        payload = fold_end.to_bytes(8, "little") + sum(map(_sum, ended)).to_bytes(16, "little", signed=True)
-        fold = versions.Value(typed.FOLD, fold_end, 0, typed.TOTAL, -1, b"", payload)
-        totals = [fold, *(value for value in totals if value not in ended)]
-        entries = sorted({**dict(entries), typed.FOLD: fold_end}.items())
     remaining = sorted({*kept, *totals})
     if remaining == list(values):
         return versions.forget(stored, entry_horizon)
-    if typed.look(stored, flushed_at, 0).cleared_at < view.cleared_at:
+    if cleared_by_writes_at < view.cleared_at:
         # An expiry has hidden values, which other replicas may keep under a renewed TTL.
         actors = {value.actor for value in remaining}
         hidden = [value for value in values if value.stamp <= view.cleared_at and value.actor not in actors]
         entries = _without_entries_of(entries, hidden)
     return versions.forget(versions.encode(entries, remaining), entry_horizon)
+
+
+def _heads_of_live_key(heads: Sequence[versions.Value], cleared_by_writes_at: int) -> set[versions.Value]:
+    """Return the heads that a reader needs, by the four rules in the module's docstring."""
+    if not heads:
+        return set()
+    # The clear timestamp.
+    kept = {max(heads, key=_clear_order)}
+    # The kind.
+    if of_collections := [head for head in heads if _collection_kind(head)]:
+        kept.add(max(of_collections, key=_creation_order))
+    # The expiry. Each kind keeps its last one, because a merge may change the key's kind.
+    expiries = [
+        head
+        for head in heads
+        if not _collection_kind(head) or (_sets_expiry(head) and _created_at(head) > cleared_by_writes_at)
+    ]
+    last_by_kind = {_collection_kind(head): head for head in sorted(expiries, key=_write_order)}
+    kept.update(last_by_kind.values())
+    # Earlier expiries. Suppose that one head expires at 10, and a node that missed it creates the key at 20.
+    # Only the first head still hides the elements from before 10.
+    kept.update(head for head in expiries if head.stamp > cleared_by_writes_at)
+    return kept
+
+
+def _untyped_of_live_key(
+    untyped: Sequence[versions.Value], cleared_by_writes_at: int, tombstone_horizon: int
+) -> set[versions.Value]:
+    """Return the strings and tombstones that a live counter or collection still needs."""
+    # The value that defines the clear timestamp. Only the tombstone of a renewed counter lies above that, and
+    # it holds a clear timestamp.
+    kept = {value for value in untyped if value.stamp >= cleared_by_writes_at}
+    # The last one may hide values on other replicas, so it stays until the horizon.
+    last = max(untyped, key=_write_order, default=None)
+    if last is not None and last.stamp >= tombstone_horizon:
+        kept.add(last)
+    return kept
+
+
+def _ends_key_alone(
+    head: versions.Value,
+    heads: Sequence[versions.Value],
+    untyped: Sequence[versions.Value],
+    view: typed.View,
+    flushed_at: int,
+    now_ms: int,
+) -> bool:
+    """Return True if a head's tombstone can replace all values of an ended key, whose view is ``view``.
+
+    The tombstone stands only for that head's own expiry. It is not enough if a SET or DEL has ended the key,
+    or if the head alone would show a collection, or hide less than the whole set does.
+    """
+    creations = [_created_at(other) for other in heads if _collection_kind(other)]
+    is_ended_by_write = any(value.stamp >= min([view.cleared_at, *creations]) for value in untyped)
+    alone = typed.look(_set_of(head), flushed_at, now_ms)
+    return not is_ended_by_write and not alone.kind and alone.cleared_at >= view.cleared_at
+
+
+def _folded(
+    entries: versions.Entries, totals: list[versions.Value], fold_horizon: int
+) -> tuple[versions.Entries, list[versions.Value]]:
+    """Return the vector clock and the totals, with the series that have long ended summed into the fold."""
+    ended_by = max(0, fold_horizon - _SERIES_IDLE) // _FOLD_STEP * _FOLD_STEP
+    ended = [value for value in totals if value.stamp <= ended_by]
+    newest_ended = max((value.stamp for value in ended if value.actor != typed.FOLD), default=0)
+    if not newest_ended:
+        return entries, totals
+    # Round up. The fold's timestamp must not depend on the current time, because all nodes must agree on it.
+    fold_end = -(-newest_ended // _FOLD_STEP) * _FOLD_STEP
+    payload = fold_end.to_bytes(8, "little") + sum(map(_sum, ended)).to_bytes(16, "little", signed=True)
+    fold = versions.Value(
+        typed.FOLD, fold_end, flags=0, kind=typed.TOTAL, expires_at_ms=-1, metadata=b"", payload=payload
+    )
+    clock = {**dict(entries), typed.FOLD: fold_end}
+    return sorted(clock.items()), [fold, *(value for value in totals if value not in ended)]
 
 
 def _set_of(value: versions.Value) -> bytes:
@@ -290,30 +348,54 @@ def live_totals(values: Sequence[versions.Value], cleared_at: int) -> list[versi
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
 
 
+def _sum(total: versions.Value) -> int:
+    """Return the sum in a total, whose payload is the start of its series (u64) and that sum (i128)."""
+    return int.from_bytes(total.payload[8:24], "little", signed=True)
+
+
+def _ended_at(value: versions.Value) -> int:
+    """Return the timestamp up to which a tombstone, or a value that has expired, hides its key."""
+    return max(value.stamp, value.expires_at_ms << 16)
+
+
+# The fields of a head.
+
+
+def _clear_timestamp(head: versions.Value) -> int:
+    return int.from_bytes(head.payload[:8], "little")
+
+
+def _created_at(head: versions.Value) -> int:
+    return int.from_bytes(head.payload[8:16], "little")
+
+
 def _collection_kind(head: versions.Value) -> int:
-    """Return the kind of collection that a head creates; 0 for the head of a counter."""
+    """Return the kind of the head's collection; 0 for the head of a counter."""
     return head.payload[16]
+
+
+def _sets_expiry(head: versions.Value) -> bool:
+    """Return True if a head sets or removes an expiry, by EXPIRE, PERSIST or the bucket's TTL."""
+    # A head that creates its collection has its own timestamp as the creation. All later heads copy that.
+    is_creating = _created_at(head) == head.stamp
+    return head.expires_at_ms != -1 or not is_creating
+
+
+# Sort keys.
 
 
 def _write_order(value: versions.Value) -> tuple[int, int]:
     return value.stamp, value.actor
 
 
-def _sum(value: versions.Value) -> int:
-    """Return the sum in a total, whose payload is the start of its series (u64) and that sum (i128)."""
-    return int.from_bytes(value.payload[8:24], "little", signed=True)
-
-
-def _sets_expiry(head: versions.Value) -> bool:
-    """Return True if a head sets or removes an expiry, by EXPIRE, PERSIST or the bucket's TTL."""
-    return head.expires_at_ms != -1 or int.from_bytes(head.payload[8:16], "little") != head.stamp
+def _expiry_order(value: versions.Value) -> tuple[int, bool, int]:
+    """Like ``_write_order``, but among equal timestamps a string decides the expiry, and not a head."""
+    return value.stamp, value.kind != typed.HEAD, value.actor
 
 
 def _clear_order(head: versions.Value) -> tuple[int, int, int]:
-    """Return the sort key of a head by its clear timestamp."""
-    return int.from_bytes(head.payload[:8], "little"), *_write_order(head)
+    return _clear_timestamp(head), *_write_order(head)
 
 
-def _creation(head: versions.Value) -> tuple[int, int, int, int]:
-    """Return the sort key of a head by its creation time."""
-    return int.from_bytes(head.payload[8:16], "little"), _collection_kind(head), *_write_order(head)
+def _creation_order(head: versions.Value) -> tuple[int, int, int, int]:
+    return _created_at(head), _collection_kind(head), *_write_order(head)

@@ -1,16 +1,23 @@
 """Decides whether a version that a replica lacks may have been purged.
 
-Otherwise the replica has missed or lost it. Client sessions need this to recognise a stale read, and restores
-to leave deleted data out. A missing version may have been purged if it is older than a *cutoff*, to which
-each of these mechanisms contributes:
+A version that was not purged is one that the replica has missed or lost. Client sessions need the difference
+to recognise a stale read, and restores to leave deleted data out. A missing version may have been purged if
+it is older than a *cutoff*. Too low a cutoff takes a purged version for a missed one: a read fails as stale,
+or a restore resurrects deleted data. Too high a cutoff lets a stale read pass, or a restore omit live data.
 
-    proof            the last proof that all members have all older writes (``node/purging``)
-    partial proof    the last proof without some absent members, for records outside its census
-                     (``census.py``)
-    horizon          the age limit of tombstones, or the last write of a single node, which purges at once
-    eviction         the last tombstone that a cache has removed
-    conversion       the last change of placement of a bucket that was once strongly consistent, because it
-                     kept no tombstones then
+Each of these mechanisms contributes. ``proofs`` is the ``ProofRecord``, which members gossip:
+
+    mechanism       attribute                   covers        meaning
+    full proof      proofs.forgotten.stamp      the cluster   all members have all older writes (node/purging)
+    partial proof   proofs.purged_anywhere      the cluster   the same without some absent members. It purges
+                    proofs.purged_here          this node     only the records outside its *census*, the set
+                    census.purged_before        this node     that they may hold. The last: earlier censuses
+    horizon         proofs.horizon              the cluster   purged by age, or by a formerly single node
+                    store.horizon               this node     may be purged by age now
+    eviction        retentions, by bucket       this node     the last tombstone that a cache has removed
+                    store.backdating.evicted    this node     the limit for all caches (``timestamps.py``)
+    conversion      timestamp of `consistent`   the bucket    until then it may have been strongly consistent,
+                                                              and kept no tombstones
 
 A flush is not included, because it has its own timestamp. An expired value may vanish at any age, but its
 reader knows the expiry time (``client/contexts.py``).
@@ -20,7 +27,7 @@ This module is compiled (``purges.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from sadik.causality.clock import TIMESTAMP_MAX
@@ -35,11 +42,18 @@ _LOGIC_MASK: Final = (1 << TIMESTAMP_LOGIC_BITS) - 1
 """The logical counter in a hybrid timestamp. The bits above it are milliseconds."""
 
 
+def greatest_by_bucket(tables: Iterable[Mapping[bytes, int]]) -> dict[bytes, int]:
+    """Merge tables of timestamps by bucket, keeping each bucket's greatest."""
+    # Of the sorted pairs of one bucket, the dict keeps the last.
+    return dict(sorted([pair for table in tables for pair in table.items()]))
+
+
 class Purges:
     """The cutoffs below which records and version vector entries may have been purged.
 
     Attributes:
-        retentions: For each feature that purges tombstones by itself, its ``Retention.purged``.
+        retentions: For each feature that purges tombstones by itself, such as caches, a function that
+            returns the timestamp below which it has done so, by bucket.
     """
 
     def __init__(self, store: Store, proofs: ProofRecord) -> None:
@@ -48,7 +62,7 @@ class Purges:
 
     def evicted(self) -> dict[bytes, int]:
         """Return, by bucket, the timestamp below which this node has purged the tombstones of a cache."""
-        return dict(sorted([pair for purged in self.retentions for pair in purged().items()]))
+        return greatest_by_bucket([purged() for purged in self.retentions])
 
     def cluster_cutoff(self, bucket: Bucket, evicted: int) -> int:
         """Return the cutoff for any key of a bucket on any member.
@@ -57,7 +71,8 @@ class Purges:
             evicted: The greatest timestamp that a member reports for the bucket in ``evicted``.
         """
         # A cache purges within seconds, and the nodes that have done so may have left. So assume the worst.
-        evicted = TIMESTAMP_MAX if bucket.evicts else evicted
+        if bucket.evicts:
+            evicted = TIMESTAMP_MAX
         # The horizon of a single node lies in the future.
         return self._with_common_purges(
             bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon)
@@ -69,7 +84,8 @@ class Purges:
         It is rounded up to a whole millisecond. A context carries the cutoff minus one as its lower bound,
         whose logical bits are then all 1. That distinguishes a purge from a flush (``causality/context.py``).
         """
-        proofs, census = self._proofs, self._store.census
+        proofs = self._proofs
+        census = self._store.census
         # Evictions and earlier partial proofs have removed only whole records.
         whole_record_cutoff = self._store.backdating.evicted if bucket.evicts else 0
         for purged in self.retentions:
@@ -81,7 +97,9 @@ class Purges:
             whole_record_cutoff = max(whole_record_cutoff, census.purged_before)
             partial_proof_cutoff = 0
         if whole_record_cutoff and entries:
-            # The record was created after any such removal, which therefore explains no later version.
+            # The record exists now, so its newest write, unlike perhaps its oldest, came after any such
+            # removal. Suppose that a cache has purged up to 100, and the record's newest entry is 70. A
+            # missing version 50 may have been removed. A missing version 90 was not, so the replica is stale.
             # This limit is rounded down, so that rounding up below does not pass the newest entry.
             newest = max([timestamp for _, timestamp in entries])
             whole_record_cutoff = min(whole_record_cutoff, newest & ~_LOGIC_MASK)

@@ -4,116 +4,57 @@ A record wraps an encoded version set. A change is visible to the next command a
 stores it later (``features/transactions/transaction.py``). The terms come from
 ``kernels/reference/typed.py``:
 
-- A *kind* is the type of a collection, such as a hash or a set. It is 0 for strings and counters.
-- A *view* is the visible state of a version set at a given time.
+- A key's *kind* is the type of its collection, such as a hash or a set. It is 0 for strings and counters.
+- A *view* is the visible state of a version set at a given time. A *glance* is the same as a few numbers.
 - A *head* is a special value that holds a key's kind, creation time, expiry and clear timestamp.
 - ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden, after a flush,
   delete, overwrite or expiry.
-- A counter is an optional base value plus *totals*, each the running sum of one actor's *series* of
-  increments.
+- A counter is an optional *base value* plus *totals*, each the running sum of one actor's *series* of
+  increments (``counters.py``).
 - Each actor has a second, *ephemeral* ID, for writes that expire no earlier than all that they replace. If a
   set has only such IDs, every older copy on any replica has expired once its last value has. So it is then
   removed without a tombstone.
 
+Each write draws a ``fresh`` timestamp above ``known``, the greatest one that it must supersede. If it depends
+on what it has read, it is then *backdated* towards ``known``, so that a concurrent SET wins.
+``timestamps.py`` has these rules, and the record's ``RecordOwner`` supplies their limits.
+
 This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
-
-**Timestamps.** The greater timestamp decides which of two concurrent writes clients see. Each write first
-draws a ``fresh`` one from the clock, above ``known``, the greatest timestamp that it must supersede. A write
-that depends on what it has read is then *backdated*, to just above ``known``. Otherwise an APPEND could beat
-a concurrent SET that it has missed, and the key would end as if that SET had never happened. The result is
-never above ``fresh``, and the ``RecordOwner`` supplies the limits:
-
-    write                             timestamp                             chosen by
-    blind, such as SET or HSET        shared by its command or transaction  ``timestamp_of_write``
-    update of a string or field       backdated, to ``update_earliest``     ``timestamp_of_write``
-    EXPIRE of a string                backdated, by up to an hour           ``_write``
-    start of a series of increments   backdated, to ``series_earliest``     ``add``
-    dot of an increment               backdated, to ``update_earliest``     ``add``
-    TTL of a counter or field         backdated, to ``series_earliest``     ``_ttl_timestamp``
-    head or delete of a collection    ``fresh``, to be above its elements   ``_write_head``, ``_write``
-
-On a single node and in a strongly consistent bucket no writes are concurrent, so all but the EXPIRE of a
-string keep ``fresh``. ``timestamps.py`` and ``fence.py`` give the reasons for the limits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Final
 
-from sadik.env.entropy import Entropy, random_uint64
-from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
+from sadik.errors import CorruptRecord, WrongType
 from sadik.ids import TIMESTAMP_LOGIC_BITS
-from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
-from sadik.node.data import amounts, field_heads, pruning
+from sadik.node.data import amounts, counters, field_heads
+from sadik.node.data.dot_source import STRONG_ACTOR, DotSource
+from sadik.node.data.timestamps import expiry_change_timestamp, fresh_timestamp, ttl_timestamp
 
-_HIDDEN: Final = (1 << 64) - 1
+_ALL_HIDDEN: Final = (1 << 64) - 1
 """A clear timestamp that hides all values."""
-_HOUR: Final = 3_600_000 << 16
-"""An hour in timestamps: the most by which EXPIRE backdates a string. It must equal ``pruning._BACKDATED``.
-
-It is far less than the shortest horizon, after which tombstones are purged.
-"""
-SERIES_MAX: Final = 1024
-"""The maximum number of totals in a counter. Each restart of a node that coordinates increments adds one."""
 _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
-STRONG_ACTOR: Final = 1
-"""The actor ID in all strongly consistent buckets.
-
-Their leaders succeed each other, so no two writes are concurrent.
-"""
+_CREATED_NOW: Final = 0
+"""In place of a creation timestamp: the head that is being written creates the collection."""
+_NO_FLAGS: Final = 0
+_STRING_VALUE: Final = 0
+"""The ``Value.kind`` of a string or a tombstone, as opposed to a head or a total."""
+_NO_VALUE: Final = versions.Value(
+    actor=0, stamp=0, flags=0, kind=0, expires_at_ms=-1, metadata=b"", payload=b""
+)
+"""Stands in for the base value of a counter that has none."""
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _TOMBSTONE: Final = versions.TOMBSTONE
-_KIND_HEAD: Final = typed.HEAD
+_HEAD_VALUE: Final = typed.HEAD
 _HASH: Final = typed.HASH
 _UNIT: Final = amounts.UNIT
 
 
-class DotSource:
-    """The base class of everything that issues dots: an actor ID, and strictly increasing timestamps.
-
-    Attributes:
-        horizon: Vector clock entries without values may be pruned below this timestamp, because no replica
-            still holds a value that they cover.
-    """
-
-    def __init__(self, actor: int, horizon: int) -> None:
-        self.actor = actor
-        self.horizon = horizon
-
-    def timestamp_above(self, timestamp: int) -> int:
-        """Return a timestamp greater than ``timestamp``, and than every timestamp issued before.
-
-        Raises:
-            ClockError: It would lie further ahead of the wall clock than allowed.
-        """
-        raise NotImplementedError
-
-    def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
-        """Remove the expired fields from the index of the hash ``digest``, before a command reads it."""
-        collection.expire(now_ms)
-
-    def is_unchanged(self, record: Record) -> bool:
-        """Return True if a *foreign* record, of which this node is no replica, would load the same set now.
-
-        Such a record is read from the hints, so a transaction cannot validate it against the engine. Only
-        ``FallbackCoordinator``, which issues its dots, can tell.
-        """
-        return False
-
-
-def draw_actor(entropy: Entropy) -> int:
-    """Return a random actor ID that is not one of the ephemeral IDs, which mark expiring values."""
-    actor = random_uint64(entropy)
-    while actor == versions.ephemeral(actor):
-        actor = random_uint64(entropy)
-    return actor
-
-
 class RecordOwner(DotSource):
-    """The store or transaction that some records belong to: their ``journal``, and not their ``owner``.
+    """The store or transaction that some records belong to.
 
     It knows the elements of their collections, chooses the timestamps of their writes, and is notified of
     each change. The store keeps the defaults for timestamps, and ``Transaction`` overrides them.
@@ -150,10 +91,11 @@ class RecordOwner(DotSource):
         return timestamp
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """The timestamp to which a new series of increments or a TTL may be backdated; 0 if it may not be.
+        """The timestamp to which a new series of increments or a TTL may be backdated.
 
-        This limit is tighter than ``update_earliest``. A delete or expiry that this replica does not know
-        would hide a series that starts below it, with all its later increments.
+        0, or a timestamp at or above ``fresh``, means no backdating. This limit is tighter than
+        ``update_earliest``. A delete or expiry that this replica does not know would hide a series that
+        starts below it, with all its later increments.
         """
         return 0
 
@@ -189,7 +131,7 @@ class Record:
         journal: The transaction or store that the record belongs to. Without one, its collection counts as
             empty.
         collection: The journal's state for the elements of a key.
-        seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_look``.
+        seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_glance``.
         changed: ``stored`` has changes that must be written.
         is_current: The transaction need not validate the record against other replicas.
         is_foreign: This node is not a replica of the record, and coordinates it as a fallback.
@@ -226,13 +168,13 @@ class Record:
         self.journal: RecordOwner | None = None
         self.collection: Any = None
         self.changed = self.is_current = self.is_foreign = False
-        # The rest caches the result of ``_look``. It is valid while ``_is_seen`` is set, and the timestamp
-        # that hides older values still equals ``_seen_above``. A ``_value_stop`` of 0 means that no string is
-        # visible.
+        # The rest caches the result of ``_glance``. It is valid while ``_has_glance`` is set, and the
+        # timestamp that hides older values still equals ``_visible_after``. A ``_value_stop`` of 0 means that
+        # no string is visible.
         self._view: typed.View | None = None
         self._payload: bytes | None = None
-        self._is_seen = self._has_total = False
-        self._seen_above = self.seen_kind = self.cleared_at = 0
+        self._has_glance = self._has_total = False
+        self._visible_after = self.seen_kind = self.cleared_at = 0
         self._expires_at_ms = -1
         # The offsets of the visible value in ``stored`` (``typed.glance``).
         self._metadata_at = self._payload_at = self._value_stop = 0
@@ -249,24 +191,24 @@ class Record:
         Raises:
             CorruptRecord: The stored bytes cannot be read.
         """
-        return self._whole_view()
+        return self._cached_view()
 
-    def _whole_view(self) -> typed.View:
-        self._look()
+    def _cached_view(self) -> typed.View:
+        self._glance()
         if self._view is None:
-            self._view = typed.look(self.stored, self._seen_above, self.now_ms, self.owner is not None)
+            self._view = typed.look(self.stored, self._visible_after, self.now_ms, self.owner is not None)
         return self._view
 
-    def _look(self) -> None:
+    def _glance(self) -> None:
         """Cache the kind, expiry and value offsets of ``stored``. This is cheaper than building a view."""
         if self.owner is None:
-            cleared_at = self.flushed_at
+            visible_after = self.flushed_at
         else:
-            self.owner._look()
+            self.owner._glance()
             # Elements of another kind than the key's are hidden.
             is_visible = self.owner.seen_kind == self.element_kind
-            cleared_at = max(self.flushed_at, self.owner.cleared_at) if is_visible else _HIDDEN
-        if not self._is_seen or self._seen_above != cleared_at:
+            visible_after = max(self.flushed_at, self.owner.cleared_at) if is_visible else _ALL_HIDDEN
+        if not self._has_glance or self._visible_after != visible_after:
             self._require_readable()
             (
                 self.seen_kind,
@@ -276,12 +218,13 @@ class Record:
                 self._payload_at,
                 self._value_stop,
                 self._has_total,
-            ) = typed.glance(self.stored, cleared_at, self.now_ms, self.owner is not None)
-            self._seen_above, self._is_seen = cleared_at, True
+            ) = typed.glance(self.stored, visible_after, self.now_ms, self.owner is not None)
+            self._visible_after = visible_after
+            self._has_glance = True
             self._view = self._payload = None
 
     def _string_payload(self) -> bytes | None:
-        """The payload of the string that ``_look`` has found, or the resolver's result for siblings."""
+        """The payload of the string that ``_glance`` has found, or the resolver's result for siblings."""
         if self._payload is None and self._value_stop:
             encoded = self.stored
             # Bytes 4 and 5 of a version set count its values.
@@ -294,7 +237,7 @@ class Record:
     @property
     def kind(self) -> int:
         """Kind of a collection's elements, 0 where the key holds none."""
-        self._look()
+        self._glance()
         return self.seen_kind
 
     @property
@@ -311,10 +254,10 @@ class Record:
         payload = self._shown()
         if payload is None:
             return None
-        value = self._whole_view().value
+        value = self._cached_view().value
         if value is not None and not self._has_total:
             return value if value.payload == payload else value._replace(payload=payload)
-        shown = value or versions.Value(0, versions.timestamp_max(self.stored), 0, 0, -1, b"", b"")
+        shown = value or _NO_VALUE._replace(stamp=versions.timestamp_max(self.stored))
         return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
 
     @property
@@ -323,33 +266,33 @@ class Record:
         return self._shown()
 
     def _shown(self) -> bytes | None:
-        self._look()
+        self._glance()
         if self.seen_kind:
             if self._exists():
                 raise WrongType
             return None
         if self._has_total:
-            return amounts.visible_value(self._whole_view(), self.element_kind)
+            return amounts.visible_value(self._cached_view(), self.element_kind)
         return self._string_payload()
 
     @property
     def whole_sum(self) -> int | None:
-        """The sum of a counter if it is whole and has no base value, 0 for a missing key, or else None."""
-        self._look()
+        """The sum of a counter without a fraction or a base value, 0 for a missing key, or else None."""
+        self._glance()
         if self.seen_kind or self._value_stop:
             return None
         if not self._has_total:
             return 0
-        whole, rest = divmod(self._whole_view().total or 0, _UNIT)
+        whole, rest = divmod(self._cached_view().total or 0, _UNIT)
         return None if rest else whole
 
     @property
     def exists(self) -> bool:
-        """Whether there is a value, or a collection with an element."""
+        """True if there is a value, or a collection with an element."""
         return self._exists()
 
     def _exists(self) -> bool:
-        self._look()
+        self._glance()
         if not self.seen_kind:
             return self._value_stop > 0 or self._has_total
         return self.journal is not None and self.journal.has_elements(self)
@@ -362,12 +305,15 @@ class Record:
     @property
     def expires_at_ms(self) -> int:
         """Unix milliseconds at which the key expires, or -1."""
-        self._look()
+        self._glance()
         return self._expires_at_ms
 
     def siblings(self) -> list[versions.Value]:
-        """All live values, newest first. Raises as ``value``."""
-        self._look()
+        """All live values of a key, newest first. Raises as ``value``.
+
+        Do not call this for an element, because it ignores what the element's key hides.
+        """
+        self._glance()
         if self.seen_kind or self._has_total:
             value = self.value
             return [] if value is None else [value]
@@ -392,57 +338,53 @@ class Record:
         Raises:
             ClockError, LimitReached: The write was rejected, and the record is unchanged.
         """
-        self._write(covers, 0, payload, expires_at_ms, metadata)
+        self._write(payload, expires_at_ms, metadata, covers)
 
     def rewrite(self, payload: bytes, expires_if_new_ms: int) -> None:
         """Replace the value, and keep its expiry and metadata. Raises as ``value`` and ``put``."""
-        self._look()
-        if (self.seen_kind or not self._value_stop) and self._shown() is None:
-            self._write(None, 0, payload, expires_if_new_ms, b"")
+        self._glance()
+        is_string = not self.seen_kind and self._value_stop > 0
+        if is_string or self._shown() is not None:
+            self._write(payload, self._expires_at_ms, self._metadata())
         else:
-            self._write(None, 0, payload, self._expires_at_ms, self._metadata())
+            self._write(payload, expires_if_new_ms, metadata=b"")
 
     def _metadata(self) -> bytes:
-        """The metadata of the string that ``_look`` has found."""
+        """The metadata of the string that ``_glance`` has found."""
         encoded = self.stored
         return encoded[self._metadata_at : self._payload_at]
 
     def add(self, units: int) -> None:
         """Add to a counter (``amounts.py``). Concurrent increments all count. Raises as ``open``."""
-        self._look()
+        self._glance()
         if self.seen_kind:
             if self._exists():
                 raise WrongType
             # The head of an emptied collection would hide the counter.
-            self._write(None, _TOMBSTONE, b"", -1, b"")
+            self.delete()
         elif self._value_stop and not self._has_total:
             # Totals are added to the newest sibling. If the resolver chose another value, write that first.
             resolved = self._string_payload()
             if resolved != self.stored[self._payload_at : self._value_stop]:
-                self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
-        self._look()
-        timestamp = self._timestamp_above(max(versions.timestamp_max(self.stored), self.cleared_at))
+                self._write(resolved or b"", self._expires_at_ms, self._metadata())
+        self._glance()
+        fresh = fresh_timestamp(self.dot_source, max(versions.timestamp_max(self.stored), self.cleared_at))
         # Two timestamps are backdated; 0 means not at all. The start of a new series is, so that a concurrent
         # SET resets it. The increment's dot is, because the next update must rank above that dot.
-        earliest = dot_earliest = 0
-        if self.journal is not None and (earliest := self.journal.series_earliest(self, timestamp)):
-            dot_earliest = self.journal.update_earliest()
-        actor = self.dot_source.actor
+        series_earliest = dot_earliest = 0
+        if self.journal is not None:
+            series_earliest = self.journal.series_earliest(self, fresh)
+            if series_earliest:
+                dot_earliest = self.journal.update_earliest()
         written = typed.increment(
-            self.stored, self.cleared_at, actor, timestamp, units, earliest, dot_earliest
+            self.stored, self.cleared_at, self.dot_source.actor, fresh, units, series_earliest, dot_earliest
         )
         if len(written) > _FEW_TOTALS_BYTES:
-            entries, values = versions.decode(written)
-            if len(values) > SERIES_MAX:
-                raise LimitReached(
-                    f"this counter has reached its limit of {SERIES_MAX} per-node totals; rewrite it with SET"
-                )
-            if len(entries) > versions.ENTRIES_MAX:
-                written = versions.encode(_newest_entries(entries, values), values)
-        self._set_stored(written, False)
+            written = counters.within_limits(written)
+        self._change_to(written, ends_key=False)
         key = self if self.owner is None else self.owner
         if key._expires_at_ms != -1:
-            key.extend_expiry_over(timestamp)
+            key.extend_expiry_over(fresh)
 
     def extend_expiry_over(self, timestamp: int) -> None:
         """Make sure that the key's expiry also applies to a write with this timestamp. Raises as ``put``.
@@ -450,12 +392,9 @@ class Record:
         A fast clock may give a write a timestamp after the expiry time. The head is then rewritten, because
         an expiry also hides everything with a lower timestamp than its head.
         """
-        expires_at_ms, current = self.expires_at_ms, self.stored
+        expires_at_ms = self.expires_at_ms
         if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
-            kind = self.seen_kind
-            self._write_head(
-                kind, typed.created(current, kind), expires_at_ms, 0, typed.may_expire_fields(current)
-            )
+            self._renew_head(expires_at_ms, typed.may_expire_fields(self.stored))
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -463,7 +402,7 @@ class Record:
         Raises:
             WrongType: It holds something else. Others as ``put``.
         """
-        self._look()
+        self._glance()
         if self.seen_kind == kind:
             # If all fields of a hash have expired, the new field starts a new hash without the old expiry.
             if self._expires_at_ms != -1 and typed.may_expire_fields(self.stored) and not self._exists():
@@ -472,18 +411,24 @@ class Record:
         if self._exists():
             raise WrongType
         # The key may have been created as two kinds concurrently. The losing elements must not reappear.
-        ends_all = self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind)
-        self._write_head(kind, 0, expires_at_ms, self._timestamp_above(self.cleared_at) if ends_all else 0)
+        clear_timestamp = 0
+        if self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind):
+            clear_timestamp = fresh_timestamp(self.dot_source, self.cleared_at)
+        self._write_head(kind, _CREATED_NOW, expires_at_ms, clear_timestamp)
 
     def end_elements(self, cleared_through: int) -> None:
         """Hide all elements of a collection with timestamps up to ``cleared_through``. Raises as ``put``."""
-        self._look()
+        self._glance()
         if cleared_through > self.cleared_at:
-            self._write_head(self.seen_kind, 0, self._expires_at_ms, cleared_through)
+            self._write_head(self.seen_kind, _CREATED_NOW, self._expires_at_ms, cleared_through)
 
     def forget_expiry(self) -> None:
-        """Remove the expiry of a collection that has become empty, so that new elements do not inherit it."""
-        self._look()
+        """After a removal of elements, keep the next collection under this key from inheriting the expiry.
+
+        An empty collection loses its expiry. A hash whose remaining fields may all expire is flagged instead
+        (``expect_field_expiry``).
+        """
+        self._glance()
         if self._expires_at_ms == -1:
             return
         if not self._exists():
@@ -492,7 +437,7 @@ class Record:
             self.expect_field_expiry()
 
     def _may_expire_fields(self) -> bool:
-        """Return True if the key is a hash whose fields may all expire, so that it *lapses* by itself."""
+        """Return True if the key is a hash whose fields may all expire, which would leave it empty."""
         if self.seen_kind != _HASH or not self._exists() or self.collection is None:
             return False
         return bool(self.collection.may_expire_fields())
@@ -503,9 +448,10 @@ class Record:
         The next field would then start a new hash, which must not inherit the old expiry. ``open`` checks for
         a live field only if the head has this flag.
         """
-        self._look()
+        self._glance()
         if self._expires_at_ms != -1 and not typed.may_expire_fields(self.stored):
-            self._write_head(_HASH, typed.created(self.stored, _HASH), self._expires_at_ms, 0, True)
+            created = typed.created(self.stored, _HASH)
+            self._write_head(_HASH, created, self._expires_at_ms, clear_timestamp=0, may_expire_fields=True)
 
     def expire_field(self, expires_at_ms: int, proven: int) -> None:
         """Set the expiry of a live hash field, or remove it with -1. Raises as ``put``.
@@ -513,28 +459,34 @@ class Record:
         Args:
             proven: The timestamp below which the record's tombstones may be purged (``Store.proven_for``).
         """
-        view, dot_source = self._whole_view(), self.dot_source
+        view = self._cached_view()
+        dot_source = self.dot_source
         timestamp = self._ttl_timestamp(max(versions.timestamp_max(self.stored), self.cleared_at))
         purged_before = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
             self.stored, view, dot_source.actor, timestamp, expires_at_ms, purged_before
         )
-        self._set_stored(versions.forget(written, dot_source.horizon), False)
+        self._change_to(versions.forget(written, dot_source.horizon), ends_key=False)
         if self.owner is not None:
             self.owner.extend_expiry_over(timestamp)
 
     def expire(self, expires_at_ms: int) -> None:
         """Set the expiry of an existing key, or remove it with -1. Raises as ``put``.
 
-        A string is rewritten with a timestamp just above its old one, but at most an hour in the past. So a
-        concurrent write at another node wins, and no client's new value is lost.
+        A counter or collection gets a new head. A string is rewritten (``expiry_change_timestamp``).
         """
-        self._look()
+        self._glance()
         if self.seen_kind or self._has_total:
-            kind, may_expire_fields = self.seen_kind, expires_at_ms != -1 and self._may_expire_fields()
-            self._write_head(kind, typed.created(self.stored, kind), expires_at_ms, 0, may_expire_fields)
+            self._renew_head(expires_at_ms, expires_at_ms != -1 and self._may_expire_fields())
         elif (payload := self._string_payload()) is not None:
-            self._write(None, 0, payload, expires_at_ms, self._metadata(), True)
+            metadata = self._metadata()
+            self._write(payload, expires_at_ms, metadata, covers=None, flags=_NO_FLAGS, is_expiry_change=True)
+
+    def _renew_head(self, expires_at_ms: int, may_expire_fields: bool) -> None:
+        """Write a head that keeps the key's kind, creation timestamp and clear timestamp."""
+        kind = self.seen_kind
+        created = typed.created(self.stored, kind)
+        self._write_head(kind, created, expires_at_ms, clear_timestamp=0, may_expire_fields=may_expire_fields)
 
     def _write_head(
         self,
@@ -547,60 +499,47 @@ class Record:
         """Write a new head with the key's kind, clear timestamp and expiry. It replaces all dead values.
 
         Args:
-            created: The creation timestamp of the collection; 0 if this head creates it.
-            clear_timestamp: Elements at or below this timestamp are hidden.
+            created: The creation timestamp of the collection, or ``_CREATED_NOW``.
+            clear_timestamp: Elements at or below this timestamp are hidden, besides those that already are.
             may_expire_fields: See ``expect_field_expiry``.
         """
-        self._look()
+        self._glance()
         current = self.stored
         clear_timestamp = max(clear_timestamp, self.cleared_at)
         # If elements survive a concurrent delete, replicas revive the collection with a head dated at the
         # delete plus one (``features/collections/pruning.reopen``). The + 1 makes this head win over that.
         known = max(versions.timestamp_max(current), clear_timestamp) + 1
-        timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
+        timestamp = fresh_timestamp(self.dot_source, known) if kind else self._ttl_timestamp(known)
+        if created == _CREATED_NOW:
+            created = timestamp
         actor = self.dot_source.actor
         metadata = b"\1" if may_expire_fields else b""
-        if not (self._value_stop or self._has_total):
-            payload = typed.head_payload(clear_timestamp, created or timestamp, kind)
-            head = versions.replace(
-                current, actor, timestamp, 0, _KIND_HEAD, expires_at_ms, metadata, payload
+        if self._value_stop or self._has_total:
+            # The live totals and the base value of a counter stay beside the new head.
+            entries, values = versions.decode(current)
+            parts = counters.live_parts(values, self._cached_view())
+            if not kind:
+                created = counters.created_at(parts)
+            payload = typed.head_payload(clear_timestamp, created, kind)
+            head = versions.Value(actor, timestamp, _NO_FLAGS, _HEAD_VALUE, expires_at_ms, metadata, payload)
+            written = counters.with_head(entries, parts, head)
+        else:
+            payload = typed.head_payload(clear_timestamp, created, kind)
+            written = versions.replace(
+                current, actor, timestamp, _NO_FLAGS, _HEAD_VALUE, expires_at_ms, metadata, payload
             )
-            self._set_stored(head, False)
-            return
-        # The key is a counter. Its live totals and its base value stay beside the new head.
-        view = self._whole_view()
-        entries, values = versions.decode(current)
-        kept = [
-            value
-            for value in values
-            if value.kind == typed.TOTAL and amounts.series_start(value) > view.cleared_at
-        ]
-        starts = [amounts.series_start(total) for total in kept]
-        clock = dict(entries) | {actor: timestamp}
-        if view.value is not None:
-            base_value = pruning.base_without_expiry(view.value)
-            clock.setdefault(base_value.actor, base_value.stamp)
-            kept.append(base_value)
-            starts.append(base_value.stamp)
-        # The creation time of a counter is the start of its oldest total or base value.
-        payload = typed.head_payload(clear_timestamp, (created or timestamp) if kind else min(starts), kind)
-        kept.append(versions.Value(actor, timestamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
-        self._set_stored(versions.encode(_newest_entries(sorted(clock.items()), kept), sorted(kept)), False)
+        self._change_to(written, ends_key=False)
 
     def _ttl_timestamp(self, known: int) -> int:
-        """Return the backdated timestamp for the head of a counter or field.
-
-        Suppose that EXPIRE and then APPEND both miss a SET that is in flight. APPEND must rank above the head
-        that it has read, so a head with the current time would make it beat the SET. The head is backdated
-        only as far as a series of increments, because its timestamp also decides between concurrent TTLs.
-        """
-        fresh = self._timestamp_above(known)
-        earliest = 0 if self.journal is None else self.journal.series_earliest(self, fresh)
-        return max(known, earliest) + 1 if 0 < earliest < fresh else fresh
+        """Return the backdated timestamp for the head of a counter or field."""
+        fresh = fresh_timestamp(self.dot_source, known)
+        if self.journal is None:
+            return fresh
+        return ttl_timestamp(known, fresh, self.journal.series_earliest(self, fresh))
 
     def delete(self, covers: versions.Entries | None = None) -> None:
         """Write a tombstone, which has a dot of its own like any value. Raises as ``put``."""
-        self._write(covers, _TOMBSTONE, b"", -1, b"")
+        self._write(payload=b"", expires_at_ms=-1, metadata=b"", covers=covers, flags=_TOMBSTONE)
 
     def begin_with(self, stored: bytes) -> None:
         """Replace the version set that the record starts from. ``restore(None)`` then returns to this set."""
@@ -612,104 +551,99 @@ class Record:
         self.changed = earlier is not None
         self.stored = self.first if earlier is None else earlier
         self.readable = self.changed or self._was_readable
-        self._is_seen = False
+        self._has_glance = False
 
     def _write(
         self,
-        covers: versions.Entries | None,
-        flags: int,
         payload: bytes,
         expires_at_ms: int,
         metadata: bytes,
-        is_backdated: bool = False,
+        covers: versions.Entries | None = None,
+        flags: int = 0,
+        is_expiry_change: bool = False,
     ) -> None:
         """Write a value or tombstone with a new dot.
 
         Args:
             covers: The causal context, whose values the write supersedes. None supersedes all values.
-            is_backdated: The write only changes the expiry, and is backdated by up to an hour (``expire``).
+            is_expiry_change: The write repeats a string, only to change its expiry.
         """
         current = self.stored if self.readable else b""
+        deletes = flags == _TOMBSTONE
         if covers is not None and self.dot_source.actor == STRONG_ACTOR:
             # A strongly consistent bucket has no siblings, so a write replaces everything. But a delete with
             # a context spares a value that its client has not seen.
-            is_unseen = covers and versions.discard(current, covers) != versions.discard(b"", covers)
-            if flags & _TOMBSTONE and is_unseen:
+            if deletes and _has_unseen_value(current, covers):
                 return
             covers = None
-        # The timestamp must also exceed the flush timestamp. After a restart, the wall clock may be behind
-        # the last FLUSHDB, and a write below it would be hidden at once.
-        hidden_through = self.flushed_at
-        if self.owner is not None:
-            self.owner._look()
-            hidden_through = max(hidden_through, self.owner.cleared_at)
-        newest = max(versions.timestamp_max(current), hidden_through) if current else hidden_through
-        covered = max([seen for _, seen in covers]) if covers else 0
-        timestamp = self._timestamp_above(newest, covered)
-        actor = self.dot_source.actor
-        gone_at_ms = self._all_gone_at(current, covers)
-        if is_backdated:
-            early = max(newest + 1, timestamp - min(timestamp, _HOUR))
-            timestamp = early if self.journal is None else self.journal.fenced(self, newest, early, timestamp)
-        elif self.journal is not None:
-            # Only the timestamp of an uncommitted change may be reused, by a write that replaces that change.
-            # If ``newest`` is a flush or clear timestamp instead, a write with it would be hidden.
-            may_repeat = self.changed and covers is None and newest > hidden_through
-            timestamp = self.journal.timestamp_of_write(
-                self, max(newest, covered), timestamp, flags == _TOMBSTONE, may_repeat
-            )
-            if timestamp == newest:
-                current = _reopen_timestamp(current, timestamp)
-        if flags & _TOMBSTONE and gone_at_ms > 0:
+        set_max = versions.timestamp_max(current) if current else 0
+        timestamp = self._write_timestamp(set_max, covers, deletes, is_expiry_change)
+        gone_at_ms = self._replaced_gone_at(current, covers)
+        if timestamp == set_max:
+            current = _without_last_dot(current, timestamp)
+        if deletes and gone_at_ms > 0:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
+        actor = self.dot_source.actor
         if 0 <= gone_at_ms <= expires_at_ms:
             # All replaced values expire no later than this one. A replica that misses this write cannot bring
             # one back after this expiry, so the set then needs no tombstone.
             actor = versions.ephemeral(actor)
         if covers is None:
-            written = versions.replace(current, actor, timestamp, flags, 0, expires_at_ms, metadata, payload)
+            written = versions.replace(
+                current, actor, timestamp, flags, _STRING_VALUE, expires_at_ms, metadata, payload
+            )
         else:
             written = versions.event(
-                current, covers, actor, timestamp, flags, 0, expires_at_ms, metadata, payload
+                current, covers, actor, timestamp, flags, _STRING_VALUE, expires_at_ms, metadata, payload
             )
-        # Each start of a node adds an actor. A single node may prune the entries of old actors at once. In a
-        # cluster they stay until the horizon, because other replicas may still have the replaced values.
-        self._set_stored(
-            versions.forget(written, self.dot_source.horizon) if current or covers else written,
-            self.owner is None,
-        )
-        if self.owner is not None and not flags and self.owner._expires_at_ms != -1:
+        if current or covers:
+            # Each start of a node adds an actor. A single node may prune the entries of old actors at once.
+            # In a cluster they stay until the horizon, because other replicas may have the replaced values.
+            written = versions.forget(written, self.dot_source.horizon)
+        self._change_to(written, ends_key=self.owner is None)
+        if self.owner is not None and not deletes and self.owner._expires_at_ms != -1:
             self.owner.extend_expiry_over(timestamp)
 
-    def _timestamp_above(self, stored: int, known: int = 0) -> int:
-        """Return a new timestamp above those of the key and of the write's context.
+    def _write_timestamp(
+        self, set_max: int, covers: versions.Entries | None, deletes: bool, is_expiry_change: bool
+    ) -> int:
+        """Choose the timestamp for ``_write``. It exceeds ``set_max``, or equals it under ``may_repeat``.
 
         Args:
-            stored: A timestamp, and not a version set: the greatest one that the key has.
-            known: The greatest timestamp in the write's context.
+            set_max: The greatest timestamp in the record's version set.
         """
-        try:
-            return self.dot_source.timestamp_above(max(stored, known))
-        except ClockError:
-            # Reject a context from the future, and a key whose timestamp has no successor in 64 bits.
-            if stored < known or stored == _HIDDEN:
-                raise
-            # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
-            # own clock is wrong, in which case the next call raises.
-            self.dot_source.timestamp_above(0)
-            return stored + 1
+        # A write at or below a flush or clear timestamp would be hidden at once. The clock alone does not
+        # prevent that: after a restart, it may be behind the last FLUSHDB.
+        hidden_through = self.flushed_at
+        if self.owner is not None:
+            self.owner._glance()
+            hidden_through = max(hidden_through, self.owner.cleared_at)
+        key_max = max(set_max, hidden_through)
+        context_max = max([seen for _, seen in covers]) if covers else 0
+        fresh = fresh_timestamp(self.dot_source, key_max, context_max)
+        if is_expiry_change:
+            backdated = expiry_change_timestamp(key_max, fresh)
+            return backdated if self.journal is None else self.journal.fenced(self, key_max, backdated, fresh)
+        if self.journal is None:
+            return fresh
+        # Only the timestamp of an uncommitted change may be reused, by a write that replaces that change.
+        may_repeat = self.changed and covers is None and set_max > hidden_through
+        return self.journal.timestamp_of_write(self, max(key_max, context_max), fresh, deletes, may_repeat)
 
-    def _set_stored(self, written: bytes, ends_key: bool) -> None:
+    def _change_to(self, written: bytes, ends_key: bool) -> None:
         if self.journal is not None:
             self.journal.before_change(self, ends_key)
         self.stored = written
         self.readable = True
         self.changed = True
-        self._is_seen = False
+        self._has_glance = False
 
-    def _all_gone_at(self, current: bytes, covers: versions.Entries | None) -> int:
-        """Return the time by which all values that a write replaces have expired; -1 if never or unknown."""
+    def _replaced_gone_at(self, current: bytes, covers: versions.Entries | None) -> int:
+        """Return the Unix ms by which all values that a write replaces have expired, on all replicas.
+
+        It is 0 if the write replaces no value, and -1 if that time is never or unknown.
+        """
         if not self.readable:
             return -1
         if covers:
@@ -731,7 +665,12 @@ def require_values(record: Record) -> None:
         raise WrongType
 
 
-def _reopen_timestamp(stored: bytes, timestamp: int) -> bytes:
+def _has_unseen_value(stored: bytes, covers: versions.Entries) -> bool:
+    """Return True if a version set has more than a causal context covers. An empty context covers all."""
+    return bool(covers) and versions.discard(stored, covers) != versions.discard(b"", covers)
+
+
+def _without_last_dot(stored: bytes, timestamp: int) -> bytes:
     """Drop all values, and lower the clock below ``timestamp``, so that a write can reuse that timestamp.
 
     ``versions.replace`` needs a timestamp above the whole set. Reusing a dot is safe only under
@@ -740,11 +679,3 @@ def _reopen_timestamp(stored: bytes, timestamp: int) -> bytes:
     return versions.encode(
         [(actor, min(seen, timestamp - 1)) for actor, seen in versions.context(stored)], []
     )
-
-
-def _newest_entries(entries: versions.Entries, values: Sequence[versions.Value]) -> list[tuple[int, int]]:
-    """Prune a clock to its limit: keep the entries of values, and the newest other entries."""
-    needed = {value.actor for value in values}
-    others = sorted((entry for entry in entries if entry[0] not in needed), key=lambda entry: -entry[1])
-    kept = needed | {actor for actor, _ in others[: max(0, versions.ENTRIES_MAX - len(needed))]}
-    return [entry for entry in entries if entry[0] in kept]

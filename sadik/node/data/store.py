@@ -5,8 +5,20 @@ one engine, and a record's digest alone determines its partition. The store know
 actor ID, but nothing about clients, peers or quorums.
 
 A *record* is a key or one element of a collection. A *ticket* identifies an engine write, so that its fsync
-can be awaited. Every change must also reach the state that is derived from the engine: the Merkle trees, the
-collection cache (``observer``) and the change feed (``changes``).
+can be awaited. A *census* is the set of records that absent members may hold, whose tombstones must stay.
+
+Every write and removal updates the Merkle trees and the collection cache (``observer``). The three methods of
+removal differ in who else learns of it:
+
+    method            removes                               change feed (``changes``)   ``on_removed``
+    remove            garbage and evicted keys              all listeners               called
+    remove_elements   elements that their key has hidden,   only conversions, which     called
+                      whose end was reported with the key   must remove their copies
+    remove_records    records that moved to other nodes,    none                        not called
+                      and so have not changed for clients
+
+All three subtract the records from the trees. So callers pass only records that the trees count: none of a
+strongly consistent bucket, and none in a space that a flush has retired (``trees.covered_bucket``).
 """
 
 from __future__ import annotations
@@ -23,9 +35,9 @@ from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
-from sadik.node.data.batch_store import BatchStore
+from sadik.node.data.batch_store import DUE_REVIVED, BatchStore
 from sadik.node.data.census import Census
-from sadik.node.data.items import HashedKey, Item, digest_in, key_bytes
+from sadik.node.data.items import HashedKey, Item, digest_in, is_element, key_name_of
 from sadik.node.data.records import Record
 from sadik.node.data.trees import fingerprints_of
 from sadik.node.ranges import range_of
@@ -44,13 +56,15 @@ class Store(BatchStore):
     """The version sets of the local replica, on top of a storage engine.
 
     Attributes:
-        horizon: No other node can hold a value below this timestamp that this node lacks, so older tombstones
-            and clock entries may be purged.
-        proven: The result of the last purge proof (``node/purging``). Every replica durably has every write
-            below this timestamp, and no older copy can arrive.
-        census: Set while tombstones are purged without some absent members (``census.py``).
+        horizon: Tombstones and clock entries below this timestamp may be purged by age, without a proof
+            (``purging/horizon.py``). On a single node it lies in the future.
+        proven: The result of the last full purge proof (``node/purging``). Every replica durably has every
+            write below this timestamp, and no older copy can arrive. It is 0 while purging is suspended, and
+            while there is a census.
+        census: Set while tombstones are purged by partial proofs, without the absent members (``census.py``).
         on_removed: Called with the digests of removed records.
-        on_ended: Called with the digests of keys whose collections a merge has hidden, or may have revived.
+        on_ended: Called with the digests of keys whose collections a merge has ended, or whose elements
+            hints have delivered. The listener revives a collection that has elements newer than its delete.
         on_gap: Called with the bucket's name if a merge revives a collection whose elements this node may
             already have removed.
     """
@@ -69,8 +83,9 @@ class Store(BatchStore):
         value_bytes_max: int = VALUE_BYTES_MAX,
         in_flight_ms: int = 0,
     ) -> None:
-        limits = read_bytes_max, value_bytes_max, clock_offset_max_ms
-        super().__init__(engine, buckets, clock, hybrid, entropy, *limits)
+        super().__init__(
+            engine, buckets, clock, hybrid, entropy, read_bytes_max, value_bytes_max, clock_offset_max_ms
+        )
         self.backdating.reach_ms = min(in_flight_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
@@ -81,7 +96,7 @@ class Store(BatchStore):
 
     @property
     def proven_max(self) -> int:
-        """The timestamp below which at least the tombstones outside the census may be purged."""
+        """The timestamp of the current proof, full or partial. Without a census it covers all records."""
         return self.proven if self.census is None else self.census.proven
 
     def proven_for(self, record: Record) -> int:
@@ -96,12 +111,13 @@ class Store(BatchStore):
 
     # Version sets, for replication and repair.
 
-    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
+    def report_merged_collections(self, batch: columns.Batch, now_ms: int) -> None:
         """Report the collections that a merge has hidden or revived (a hook of ``BatchStore``)."""
-        # The merge kernel sets ``due`` to 0 for a revived collection, and to now for a hidden one.
         due = memoryview(batch.due).cast("q")[: batch.count].tolist()
-        for i in [i for i, due_ms in enumerate(due) if due_ms == 0]:
-            self.on_gap(self.buckets.of_record(batch.name(i)).name)
+        for i, due_ms in enumerate(due):
+            if due_ms == DUE_REVIVED:
+                self.on_gap(self.buckets.of_record(batch.name(i)).name)
+        # This includes a value that happens to expire at ``now_ms``, which only costs a needless check.
         if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
             self.on_ended(ended)
 
@@ -110,7 +126,7 @@ class Store(BatchStore):
 
         A fallback never learns of such a delete.
         """
-        if keys := {name[:end]: None for name in names if (end := key_bytes(name)) < len(name)}:
+        if keys := dict.fromkeys(key_name_of(name) for name in names if is_element(name)):
             self.on_ended([digest_in(self.buckets.of_record(key), key) for key in keys])
 
     def merge_items(self, items: Sequence[Item]) -> bytearray:
@@ -121,6 +137,8 @@ class Store(BatchStore):
 
     def sets(self, digests: Sequence[bytes], bytes_max: int | None = None) -> list[bytes | None]:
         """Read the stored set of each digest: ``b""`` if there is none, None if it is unreadable.
+
+        Like every read of the store, this draws a new actor ID if the engine has lost data.
 
         Args:
             bytes_max: Fewer sets come back if all would take more bytes, but at least one.
@@ -192,7 +210,7 @@ class Store(BatchStore):
         return records
 
     def record_of(self, hashed: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
-        """Build a record from a known version set. ``base`` is the version set that the engine holds."""
+        """Build a record of this store from a known version set. ``base`` is the one in the engine."""
         record = Record(
             bucket=hashed.bucket.name,
             key=hashed.key,
@@ -214,6 +232,7 @@ class Store(BatchStore):
         return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
 
     def has_elements(self, record: Record) -> bool:
+        """Return True if this replica has a live element of the key ``record`` (``RecordOwner``)."""
         return self.observer.has_elements(record, self.buckets.get(record.bucket), self.clock)
 
     def read_limit_error(self, bytes_max: int = 0) -> LimitReached:
@@ -231,7 +250,7 @@ class Store(BatchStore):
         return self.commit_batch(self.batch_of(changed), changed) if changed else 0
 
     def remove(self, entries: Sequence[Entry]) -> None:
-        """Remove records that have no value left. After a ``StorageError`` none is removed."""
+        """Remove records, and tell all listeners. After a ``StorageError`` none is removed."""
         if not entries:
             return
         digests, groups = [entry.digest for entry in entries], by_space(entries)
@@ -242,11 +261,12 @@ class Store(BatchStore):
             for group in groups.values()
             if self.trees is not None
         ]
-        if has_listeners := self.changes.has_listeners:
-            self.changes.prepare(None, digests)
+        has_listeners = self.changes.has_listeners
+        if has_listeners:
+            self.changes.prepare(batch=None, removed=digests)
         self.engine.remove_many(digests)
         if has_listeners:
-            self.changes.notify(None)
+            self.changes.notify(batch=None)
         self.observer.remove(digests)
         self.on_removed(digests)
         for entry in entries:
@@ -256,15 +276,17 @@ class Store(BatchStore):
             subtract()
 
     def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
-        """Like ``remove``, for elements of buckets with ``n`` replicas, given their fingerprints (uint64)."""
+        """Remove hidden elements of buckets with ``n`` replicas, given their fingerprints (uint64)."""
         self.changes.track_removal(digests)
         self.remove_records(n, digests, fingerprints)
         self.on_removed(digests)
 
     def remove_records(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
         """Remove records from the engine, the observer and the trees, without notifying other listeners."""
-        subtract = self.trees and self.trees.prepare_removal(n, b"".join(digests), fingerprints)
+        subtract = None
+        if self.trees is not None:
+            subtract = self.trees.prepare_removal(n, b"".join(digests), fingerprints)
         self.engine.remove_many(digests)
         self.observer.remove(digests)
-        if subtract:
+        if subtract is not None:
             subtract()

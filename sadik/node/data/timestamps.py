@@ -1,12 +1,24 @@
-"""Bounds on a node's timestamps: how far an update may be backdated, and the maximum over all restarts.
+"""The rules that choose a write's timestamp, which decides which of two concurrent writes clients see.
 
-``Backdating``: an update (read-modify-write) gets a timestamp just above everything that it has read, instead
-of the current time. So a concurrent SET or HSET that the update has missed is newer, and wins.
+Each write first draws a ``fresh`` timestamp from the clock, above ``known``: the greatest timestamp that the
+write must supersede. An update (read-modify-write) is then *backdated*, to just above ``known``. Otherwise an
+APPEND could beat a concurrent SET that it has missed, and the key would end as if that SET had never
+happened. The result always lies above ``known``, at or above a lower limit, and at or below ``fresh``:
 
-``TimestampBound``: FLUSHDB hides the values whose timestamps are not above its own. If the wall clock went
-back across a restart, its timestamp could lie below stored ones, and it would answer OK and hide nothing. So
-it takes a timestamp above this bound, or fails with the reason. The bound is stored in the engine's system
-table. It is raised a little ahead, before the write that needs it, so the log has both in that order.
+    write                             lower limit                    chosen by
+    blind, such as SET or HSET        shared by its transaction      ``timestamp_of_write``
+    update of a string or field       ``Backdating.earliest``        ``timestamp_of_write``
+    dot of an increment               ``Backdating.earliest``        ``typed.increment``
+    start of a series of increments   ``series_earliest`` (fence.py) ``typed.increment``
+    TTL of a counter or field         ``series_earliest``            ``ttl_timestamp``
+    EXPIRE or PERSIST of a string     an hour below ``fresh``        ``expiry_change_timestamp``
+    head or delete of a collection    ``fresh``, above its elements  ``fresh_timestamp``
+
+On a single node and in a strongly consistent bucket no writes are concurrent, so only the expiry change of a
+string is backdated there. ``records.py`` applies these rules for command handlers, and
+``kernels/reference/replica.py`` has their twin for the fast path. A transaction's ``timestamp_of_write`` is
+in ``features/transactions/write_timestamps.py``. After a change of coordinators, ``fence.py`` raises the
+backdated timestamps a little.
 
 This module is compiled (``timestamps.pxd``).
 """
@@ -15,23 +27,74 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
+from sadik.causality.clock import TIMESTAMP_MAX
+from sadik.errors import ClockError
 from sadik.ids import TIMESTAMP_LOGIC_BITS, stamp_ms
-from sadik.storage.engine import Engine
+from sadik.node.data.dot_source import DotSource
 
-GAP: Final = 256
-"""The number of timestamps left unused below each batch of writes, for other nodes' backdated updates."""
-_NAME = b"stamp-bound"
+BACKDATING_ROOM: Final = 256
+"""The number of timestamps left unused below each batch of writes.
+
+Another node backdates an update to just above the key's previous write. This room keeps that update below a
+SET of the batch, even within one millisecond.
+"""
+EXPIRY_CHANGE_REACH: Final = 3_600_000 << TIMESTAMP_LOGIC_BITS
+"""The most by which EXPIRE backdates a string: an hour, which is far less than the shortest horizon."""
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _LOGIC_BITS: Final = TIMESTAMP_LOGIC_BITS
 _TIMESTAMP_MAX: Final = TIMESTAMP_MAX
+_EXPIRY_CHANGE_REACH: Final = EXPIRY_CHANGE_REACH
+
+
+def fresh_timestamp(source: DotSource, key_max: int, context_max: int = 0) -> int:
+    """Return a new timestamp above the greatest one of the key, and that of the write's causal context.
+
+    Raises:
+        ClockError: The context lies in the future, or this node's clock is wrong.
+    """
+    try:
+        return source.timestamp_above(max(key_max, context_max))
+    except ClockError:
+        is_context_ahead = key_max < context_max
+        if is_context_ahead or key_max == _TIMESTAMP_MAX:
+            raise
+        # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
+        # own clock is wrong, in which case the next call raises.
+        source.timestamp_above(0)
+        return key_max + 1
+
+
+def expiry_change_timestamp(known: int, fresh: int) -> int:
+    """Return the timestamp of a string that is rewritten only to change its expiry.
+
+    It loses to any concurrent write of the last hour, even across a network partition. So EXPIRE never
+    replaces a client's new value by the old one.
+    """
+    return max(known + 1, fresh - min(fresh, _EXPIRY_CHANGE_REACH))
+
+
+def ttl_timestamp(known: int, fresh: int, series_earliest: int) -> int:
+    """Return the timestamp of the head that holds the TTL of a counter or hash field.
+
+    Suppose that EXPIRE and then APPEND both miss a SET that is in flight. APPEND must rank above the head
+    that it has read, so a head with the current time would make it beat the SET. The head is backdated
+    only as far as a series of increments, because its timestamp also decides between concurrent TTLs.
+
+    Args:
+        series_earliest: The lower limit. With 0, or a limit that is not below ``fresh``, ``fresh`` is kept.
+    """
+    if 0 < series_earliest < fresh:
+        return max(known, series_earliest) + 1
+    return fresh
 
 
 class Backdating:
     """Limits how far back an update's timestamp may lie.
 
     An update must stay above each write that some replicas have purged, because another replica may still
-    have that write, which would hide the update. So nodes purge only what is older than ``earliest``.
+    have that write, which would hide the update. So ``earliest`` lies above the horizon and above the purged
+    evictions, a proof's timestamp stays ``reach_ms`` behind the clocks, and the dot of a value that expires
+    without a tombstone is kept until ``kept_until_ms``.
 
     Attributes:
         reach_ms: The most by which an update is backdated: the request timeout plus the allowed clock offset.
@@ -56,46 +119,3 @@ class Backdating:
         That takes twice ``reach_ms``, because a backdated update may itself be in flight.
         """
         return stamp_ms(timestamp) + 2 * self.reach_ms
-
-
-class TimestampBound:
-    """Persists an upper bound of this node's timestamps, ahead of the writes.
-
-    Attributes:
-        at_start: Greater than every timestamp issued before this start; 0 on a new directory.
-        stamp: The stored bound.
-    """
-
-    def __init__(self, engine: Engine, hybrid: HybridClock, clock_offset_max_ms: int) -> None:
-        self._engine = engine
-        self._hybrid = hybrid
-        # Stay within the allowed clock offset, so that a flush right after a restart can exceed the bound.
-        self._ahead = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) * 4 // 5
-        # The bound also stays this far below the greatest timestamp that may be issued (``cover``).
-        self._margin = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) // 10
-        self.at_start = next(
-            (int.from_bytes(value, "big") for name, value in engine.system_items() if name == _NAME), 0
-        )
-        self.stamp = self.at_start
-
-    @property
-    def written(self) -> int:
-        """A timestamp above all writes so far, which is tighter than the stored bound; 0 without writes."""
-        return min(self.stamp, max(self.at_start, self._hybrid.last + 1))
-
-    def cover(self, timestamp: int) -> None:
-        """Raise the stored bound above ``timestamp`` if necessary.
-
-        The bound stays below the greatest timestamp that may be issued now. Otherwise a sequence of restarts,
-        each with a flush, would drive the timestamps away from the wall clock.
-
-        Cost: one comparison, and a few small records per second while there are writes.
-
-        Raises:
-            StorageError: The engine has rejected the bound, so the write must not happen either.
-        """
-        if timestamp < self.stamp:
-            return
-        bound = max(timestamp + 1, min(timestamp + self._ahead, self._hybrid.limit() - self._margin))
-        self._engine.system_put(_NAME, bound.to_bytes(8, "big"))
-        self.stamp = bound

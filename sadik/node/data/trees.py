@@ -13,6 +13,19 @@ A leaf is the sum of its records' fingerprints, so the keys of a flushed bucket 
 in its former *space* (the number under which the engine stores a bucket), which is then *retired*. A wrong
 leaf only costs a comparison of its keys, which then corrects it (``correct``).
 
+    state         scan   is_complete   retiring    left by
+    discarded     None   False         any         ``begin_scan``
+    scanning      set    False         any         ``add_page(None)``
+    subtracting   None   True          not empty   the last ``subtract_step``
+    built         None   True          empty       ``retire`` of a large space
+
+``rebuild`` leads from any state to the first. Only the last (``are_built``) allows a comparison, and it holds
+for all partitions at once.
+
+Invariant: the scan does not advance while ``retiring`` is not empty. It skips flushed records, whereas
+``subtract_step`` and writes subtract every record that the scan has passed. ``FullScans.step``, which alone
+advances the scan, therefore finishes the subtraction first, also after a ``rebuild``.
+
 This module is compiled (``trees.pxd``).
 """
 
@@ -71,8 +84,8 @@ def covered_bucket(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket |
 class TreeStatistics:
     """A snapshot of the Merkle trees.
 
-    ``built`` of ``partitions`` can be compared now. ``rebuilds``, ``corrected`` (leaves) and ``unreadable``
-    (records) count since the start.
+    ``built`` is ``partitions`` if they can be compared now, and else 0. ``rebuilds``, ``corrected`` (leaves)
+    and ``unreadable`` (records) count since the start.
     """
 
     partitions: int
@@ -93,8 +106,8 @@ class Trees:
         scan: The scan that is building the trees, or None.
         is_complete: A scan has counted all records.
         rebuilds: The number of calls of ``rebuild``.
-        unreadable: The digests of unreadable records that await repair, oldest first. True marks a record
-            that is permanently lost.
+        unreadable: The digests of unreadable records that await repair, oldest first. The value is False,
+            until ``repair/unreadable_records.py`` finds that no replica has the record.
         on_unreadable: Called with the digest of each unreadable record when it is found.
         retiring: The spaces of flushed buckets whose keys are still being subtracted, each with the bucket's
             N and the digest reached so far. No partition can be compared until this is empty.
@@ -109,8 +122,8 @@ class Trees:
         self.scan: FullScan | None = None
         self.is_complete = False
         self.rebuilds = 0
-        self._corrected = 0
-        self._unreadable = 0
+        self._corrected_count = 0
+        self._unreadable_count = 0
         self.unreadable: dict[bytes, bool] = {}
         self.on_unreadable: Listeners[[bytes]] = Listeners()
         self.retiring: dict[int, tuple[Copies, bytes]] = {}
@@ -119,8 +132,8 @@ class Trees:
         """Apply a batch of writes to the trees for ``n``. Call this in the turn that stores the batch.
 
         Args:
-            digests: ``16 * count`` bytes. before, after: Fingerprints, uint64 each; a digest may occur
-                several times.
+            digests: ``16 * count`` bytes. A digest may occur several times.
+            before, after: The records' old and new fingerprints, uint64 each.
         """
         before, after = (self._counted(count, digests, column) for column in (before, after))
         self.forest(n).update_many(count, digests, before, after)
@@ -145,7 +158,8 @@ class Trees:
     def rebuild(self) -> None:
         """Discard all trees, so that a scan rebuilds them. Call this if data changed without ``update``."""
         self.forests.clear()
-        self.scan, self.is_complete = None, False
+        self.scan = None
+        self.is_complete = False
         self.rebuilds += 1
 
     def begin_scan(self, scan: FullScan) -> None:
@@ -156,11 +170,12 @@ class Trees:
     def add_page(self, page: Sequence[Entry] | None, buckets: BucketRegistry) -> None:
         """Count the page that the scan has just returned. None completes the trees."""
         if page is None:
-            self.scan, self.is_complete = None, True
+            self.scan = None
+            self.is_complete = True
             return
         for entry in page:
             if entry.value is None:
-                self._unreadable += 1
+                self._unreadable_count += 1
                 self.note_unreadable(entry.digest)
         for entries in by_space([entry for entry in page if entry.value is not None]).values():
             if (bucket := covered_bucket(entries[0], buckets.get)) is not None:
@@ -181,13 +196,15 @@ class Trees:
         Raises:
             StorageError: The engine refused.
         """
-        if (page := self._whole_space(engine, space)) is None:
+        page = self._whole_space(engine, space)
+        if page is None:
             self.retiring[space] = n, b""
-            return
-        subtract = page and self.prepare_removal(n, *fingerprints_of(page))
-        engine.retire(space)
-        if subtract:
+        elif page:
+            subtract = self.prepare_removal(n, *fingerprints_of(page))
+            engine.retire(space)
             subtract()
+        else:
+            engine.retire(space)
 
     def add_bucket(self, engine: Engine, bucket: Bucket) -> None:
         """Add the records of a converted bucket that has switched to its staged copy, or rebuild if many."""
@@ -202,13 +219,15 @@ class Trees:
     def retire_all(self, engine: Engine) -> None:
         """Retire the spaces of all flushed buckets at once, and rebuild the trees instead of subtracting."""
         while self.retiring:
-            engine.retire(self.retiring.popitem()[0])
+            space, _ = self.retiring.popitem()
+            engine.retire(space)
         self.rebuild()
 
     def _whole_space(self, engine: Engine, space: int) -> list[Entry] | None:
         """The records of a space; None if they exceed a page."""
         page = engine.scan(b"", LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
-        return None if page and engine.scan(page[-1].digest, LAST_DIGEST, 1, _PAGE_BYTES, space) else page
+        has_more = page and engine.scan(page[-1].digest, LAST_DIGEST, 1, _PAGE_BYTES, space)
+        return None if has_more else page
 
     def note_unreadable(self, digest: bytes) -> None:
         """Remember an unreadable record for repair, even if some version replaces it meanwhile."""
@@ -217,7 +236,7 @@ class Trees:
             self.unreadable.setdefault(digest, False)
 
     @property
-    def counts(self) -> list[Copies]:
+    def replica_counts(self) -> list[Copies]:
         """Each N that has trees, ascending."""
         return sorted(self.forests, key=in_order)
 
@@ -230,12 +249,15 @@ class Trees:
         return self.is_complete and not self.retiring
 
     def roots(self, n: Copies, partitions: Buffer) -> bytes:
-        """Return the 16-byte roots of some partitions (packed uint32); zeros until a scan has completed."""
+        """Return the 16-byte roots of some partitions (packed uint32); zeros until a scan has completed.
+
+        The roots still include the spaces in ``retiring``, so check ``are_built`` before comparing them.
+        """
         roots = self.forest(n).roots(partitions)
         return roots if self.is_complete else bytes(len(roots))
 
     def tree(self, n: Copies, partition: int) -> merkle.Tree:
-        """The tree of a built partition. It is read-only, and valid until the event loop's next turn."""
+        """A partition's tree. It is read-only, and valid until the event loop's next turn."""
         return self.forest(n).tree(partition)
 
     def sums(self, n: Copies, partition: int) -> memoryview:
@@ -251,7 +273,7 @@ class Trees:
         # Any digest of the leaf selects it, and the sums stand in for one record's fingerprints.
         _, digest = digest_range(leaf, self.partition_bits + self.leaf_bits)
         self.update(n, 1, digest, array("Q", [old_sum]), array("Q", [new_sum]))
-        self._corrected += 1
+        self._corrected_count += 1
 
     def subtract_step(self, engine: Engine, cold_reads: ColdReads) -> bool:
         """Subtract one page of keys of a flushed bucket. Returns False if there was nothing to do.
@@ -261,10 +283,10 @@ class Trees:
         """
         if not self.retiring:
             return False
-        space, (n, after) = next(iter(self.retiring.items()))
+        space, (n, last_digest) = next(iter(self.retiring.items()))
         try:
             page = cold_reads.in_step(
-                partial(engine.scan, after, LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
+                partial(engine.scan, last_digest, LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
             )
         except ColdRead:
             if engine.count(space) * BLOCK_BYTES < sum(map(engine.count_bytes, engine.spaces())):
@@ -283,11 +305,16 @@ class Trees:
         return True
 
     def part_built(self) -> float:
-        return float(self.are_built) if self.scan is None else self.scan.part_done()
+        """Return the progress of the trees, from 0 to 1."""
+        if self.scan is not None:
+            return self.scan.part_done()
+        return 1.0 if self.are_built else 0.0
 
     def statistics(self) -> TreeStatistics:
-        built = self.partitions * self.are_built
-        return TreeStatistics(self.partitions, built, self.rebuilds, self._corrected, self._unreadable)
+        built = self.partitions if self.are_built else 0
+        return TreeStatistics(
+            self.partitions, built, self.rebuilds, self._corrected_count, self._unreadable_count
+        )
 
     def forest(self, n: Copies) -> merkle.Forest:
         """The trees of all buckets with one N."""

@@ -5,9 +5,11 @@
 * An expired value or a tombstone is kept while it hides an older sibling, which would otherwise reappear.
 * A value below its bucket's flush timestamp (FLUSHDB) is removed.
 * A tombstone is purged once a proof shows that every replica has it (``Store.proven``), or by age once it is
-  below the *horizon*. ``node/purging`` computes both. A clock entry without values is dropped when no other
-  replica can hold what it covers. While a node is down, only the tombstones outside ``Store.census`` (the
-  records that the absent node may hold) are purged.
+  below the *horizon* (``Store.horizon``). ``node/purging`` computes both. A clock entry without values is
+  dropped when no other replica can hold what it covers.
+* While a node is down, ``Store.proven`` is 0, and a *partial* proof (``Census.proven``) takes its place. That
+  allows only the removal of whole records outside the *census*, the set that the absent node may hold. The
+  sweep applies it, and the pruning in this file does not.
 * A key with nothing left is removed from the engine.
 
 Expired keys are found by their deadlines (``Store.deadlines``), and tombstones by their flag
@@ -17,6 +19,9 @@ one batch.
 
 The elements of collections are records of their own, whose *space* (the engine's label of a record) has the
 ``ELEMENTS`` bit. Records of strongly consistent buckets are left to their partitions' leaders.
+
+``as_of_ms`` is the time as of which values count as expired. In all that changes the store, it is the wall
+clock minus ``GRACE_MS``.
 """
 
 from __future__ import annotations
@@ -25,6 +30,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import NamedTuple
 
 from sadik.env.clock import Clock
 from sadik.errors import StorageError, StorageFull
@@ -32,8 +38,8 @@ from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data import pruning
-from sadik.node.data.items import digest_in
-from sadik.node.data.pruning import collect
+from sadik.node.data.items import digest_in, key_of
+from sadik.node.data.pruning import prune_string
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sweeping import TombstoneSweeper
@@ -60,9 +66,30 @@ CollectStrong = Callable[[Sequence[Entry], int], int]
 """Takes records of strongly consistent buckets and the time; returns how many keys have expired."""
 
 
-def _has_expired(stored: bytes, now_ms: int) -> bool:
+class Horizons(NamedTuple):
+    """The timestamps below which a key's garbage may be purged. They differ in the evidence that they need.
+
+    Attributes:
+        tombstones: The proof, or else ``by_age``.
+        clock_entries: The proof, or else ``Store.horizon``. On a single node that lies in the future, so the
+            entries go at once.
+        by_age: Both ``horizon_ms`` old and below ``Store.horizon``, which does not advance while a node is
+            down. Old totals of counters are folded below it.
+    """
+
+    tombstones: int
+    clock_entries: int
+    by_age: int
+
+
+def _has_expired(stored: bytes, as_of_ms: int) -> bool:
     """Return True if a version set has an expired value. Tombstones do not count."""
-    return 0 <= versions.next_expiry(stored, -1) <= now_ms and not versions.is_dead(stored)
+    return 0 <= versions.next_expiry(stored, -1) <= as_of_ms and not versions.is_dead(stored)
+
+
+def _needs_no_tombstone(stored: bytes, as_of_ms: int) -> bool:
+    """Return True if a set has values, and they and all that they have replaced have expired."""
+    return 0 < versions.all_gone_at(stored) <= as_of_ms
 
 
 def _expiry_of(entry: Entry, bucket: Bucket) -> int:
@@ -71,7 +98,12 @@ def _expiry_of(entry: Entry, bucket: Bucket) -> int:
 
 
 class Collector:
-    """The garbage collector of one node. A feature with records of its own extends it (``hooks.py``).
+    """The garbage collector of one node.
+
+    ``features/collections/collector.py`` extends it for elements. It overrides ``collected``,
+    ``has_cleared``, ``_expire_step``, ``_expire_keys``, ``_tombstone_for``, ``_prune_page``, ``_can_skip``,
+    ``_prune_entry``, ``_prune_set`` and ``_write``, and replaces ``_tombstones``. It also calls
+    ``_expire_page``, ``_read_due``, ``_expire_records``, ``_schedule``, ``_to_leaders`` and ``_horizons``.
 
     Attributes:
         is_first_scan: ``Store.deadlines``, the in-memory queue of expiry times, is incomplete until the next
@@ -89,17 +121,18 @@ class Collector:
         self._store, self._clock, self._horizon_ms = store, clock, horizon_ms
         self._collect_strong = collect_strong
         self.reduced = self.expired = self._removed = 0
-        self.is_first_scan, self.is_scanning = True, False
+        self.is_first_scan = True
+        self.is_scanning = False
         self.expiring: dict[bytes, int] = {}
         # The statistics of the current scan, which `end_scan` publishes.
-        self._counting: dict[bytes, int] = {}
+        self._expiring: dict[bytes, int] = {}
         # The records with a TTL that this scan has found.
         self._ttl_records = 0
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
         self._tombstones = TombstoneSweeper(store, self._to_leaders)
         # The end of the last ``expire``, if it has left work.
-        self._paused_ns: int | None = None
+        self._yielded_ns: int | None = None
 
     @property
     def collected(self) -> int:
@@ -116,11 +149,13 @@ class Collector:
         # Before the first scan has ended, `deadlines` lacks the keys from before the restart.
         if self.is_first_scan or not self._tombstones.has_swept(since_ms):
             return False
-        # `first` is the earliest deadline, and negative if there is none.
-        return not 0 <= self._store.deadlines.first <= since_ms
+        earliest_ms = self._store.deadlines.first
+        has_no_deadline = earliest_ms < 0
+        return has_no_deadline or earliest_ms > since_ms
 
     def begin_scan(self) -> None:
-        self.is_scanning, self._counting = True, {}
+        self.is_scanning = True
+        self._expiring = {}
         self._ttl_records = self._sibling_keys = self._siblings_max = 0
 
     def prune_page(self, page: Sequence[Entry]) -> None:
@@ -129,28 +164,30 @@ class Collector:
 
     def end_scan(self) -> None:
         self.is_first_scan = self.is_scanning = False
-        self.expiring = self._counting
+        self.expiring = self._expiring
         self.sibling_keys, self.siblings_max = self._sibling_keys, self._siblings_max
         if len(self._store.deadlines) > 2 * self._ttl_records + _OBSOLETE_MAX:
             # Most deadlines belong to keys that were flushed or overwritten. The next scan finds the valid
             # ones again.
-            self._store.deadlines, self.is_first_scan = deadlines.Deadlines(), True
+            self._store.deadlines = deadlines.Deadlines()
+            self.is_first_scan = True
 
-    def _prune_page(self, page: Sequence[Entry], now_ms: int) -> None:
+    def _prune_page(self, page: Sequence[Entry], as_of_ms: int) -> None:
         if self.is_first_scan:
-            self._schedule_expiry(page, now_ms)
+            self._schedule_expiry(page, as_of_ms)
         records = self._with_buckets(page)
-        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], now_ms)
+        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], as_of_ms)
         pruned = [
-            (entry, self._prune_entry(entry, bucket, now_ms))
+            (entry, self._prune_entry(entry, bucket, as_of_ms))
             for entry, bucket in records
-            if not bucket.is_strong and not self._can_skip(entry, bucket, now_ms)
+            if not bucket.is_strong and not self._can_skip(entry, bucket, as_of_ms)
         ]
-        self._write([(entry, remaining) for entry, remaining in pruned if remaining != entry.value], now_ms)
+        self._write([(entry, remaining) for entry, remaining in pruned if remaining != entry.value], as_of_ms)
 
     def restart_first_scan(self) -> None:
         """Restart the first scan, because the digests of some keys have changed."""
-        self.is_first_scan, self.is_scanning = True, False
+        self.is_first_scan = True
+        self.is_scanning = False
 
     def expire(self) -> bool:
         """Remove some expired values and old tombstones; False if none is left.
@@ -158,31 +195,33 @@ class Collector:
         A busy event loop calls this rarely, so the step grows with the time since the previous one. After a
         ``StorageError`` the next call retries.
         """
-        now_ns, paused_ns = self._clock.monotonic_ns(), self._paused_ns
-        waited_ns, self._paused_ns = 0 if paused_ns is None else now_ns - paused_ns, None
+        now_ns = self._clock.monotonic_ns()
+        waited_ns = 0 if self._yielded_ns is None else now_ns - self._yielded_ns
+        self._yielded_ns = None
         until_ns = now_ns + min(max(_EXPIRE_NS, waited_ns // 2), _EXPIRE_NS_MAX)
         for _ in range(_EXPIRE_PAGES):
             if not self._expire_step(self._clock.wall_ms() - GRACE_MS):
                 return False
             if (now_ns := self._clock.monotonic_ns()) >= until_ns:
                 break
-        self._paused_ns = now_ns
+        self._yielded_ns = now_ns
         return True
 
-    def _expire_step(self, now_ms: int) -> bool:
+    def _expire_step(self, as_of_ms: int) -> bool:
         # `|` runs both, so that a backlog of expired keys does not starve the tombstone sweep.
-        return self._expire_page(now_ms) | self._tombstones.step(now_ms)
+        return self._expire_page(as_of_ms) | self._tombstones.step(as_of_ms)
 
-    def _expire_page(self, now_ms: int) -> bool:
+    def _expire_page(self, as_of_ms: int) -> bool:
         first_ms = self._store.deadlines.first
-        if digests := self._store.deadlines.take(now_ms, _PAGE_KEYS):
-            self._expire_keys(digests, first_ms, now_ms)
+        digests = self._store.deadlines.take(as_of_ms, _PAGE_KEYS)
+        if digests:
+            self._expire_keys(digests, first_ms, as_of_ms)
         return bool(digests)
 
-    def _expire_keys(self, digests: bytes, first_ms: int, now_ms: int) -> None:
+    def _expire_keys(self, digests: bytes, first_ms: int, as_of_ms: int) -> None:
         """Prune the records whose deadlines have passed since ``first_ms``."""
         with self._read_due(digests, first_ms) as records:
-            self._expire_records(records, now_ms)
+            self._expire_records(records, as_of_ms)
 
     @contextmanager
     def _read_due(self, digests: bytes, due_ms: int) -> Iterator[list[tuple[Entry, Bucket]]]:
@@ -198,7 +237,7 @@ class Collector:
             self._defer(digests, b"", due_ms)
             raise
 
-    def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], now_ms: int) -> None:
+    def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], as_of_ms: int) -> None:
         """Prune records whose deadlines have passed, and schedule the next deadline of those that stay."""
         changed: list[tuple[Entry, bytes]] = []
         # The records that may have a value with a later expiry.
@@ -206,41 +245,44 @@ class Collector:
         for entry, bucket in records:
             stored = entry.value or b""
             if bucket.is_strong:
-                self._check_again(entry, bucket, now_ms)
-            elif 0 < versions.all_gone_at(stored) <= now_ms and not bucket.properties.lww:
-                # All values, and all that they have replaced, have expired. So no tombstone is needed. That
-                # does not hold with `lww`, whose merges drop concurrent values that may expire later.
+                self._check_again(entry, bucket, as_of_ms)
+                waiting.append(entry)
+                continue
+            # An `lww` bucket needs a tombstone, because its merges drop values that may expire later.
+            if _needs_no_tombstone(stored, as_of_ms) and not bucket.properties.lww:
                 changed.append((entry, b""))
                 continue
-            elif tombstone := self._tombstone_for(entry, decoded := versions.decode(stored), bucket, now_ms):
+            decoded = versions.decode(stored)
+            if tombstone := self._tombstone_for(entry, decoded, bucket, as_of_ms):
                 changed.append((entry, tombstone))
                 continue
-            elif (remaining := self._prune_set(bucket, entry.name, stored, decoded, now_ms)) != stored:
+            remaining = self._prune_set(bucket, entry.name, stored, decoded, as_of_ms)
+            if remaining != stored:
                 changed.append((entry, remaining))
-            elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
+            elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= as_of_ms:
                 # The expired value must stay for now, but subscribers learn that the key has expired.
                 self._store.changes.notify_expired(entry.digest)
             waiting.append(entry)
-        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], now_ms)
-        self._write(changed, now_ms)
-        self._schedule_expiry(waiting, now_ms)
+        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], as_of_ms)
+        self._write(changed, as_of_ms)
+        self._schedule_expiry(waiting, as_of_ms)
 
-    def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, now_ms: int) -> bytes | None:
+    def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, as_of_ms: int) -> bytes | None:
         """Prune an expired record by a shortcut, or return None if it needs ``_prune_set``."""
-        return pruning.expired_head(entry.value or b"", *decoded, bucket.flushed_at, now_ms)
+        return pruning.expired_head(entry.value or b"", *decoded, bucket.flushed_at, as_of_ms)
 
     def _schedule(self, digests: Sequence[bytes], due_ms: int) -> None:
         self._store.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
 
-    def _check_again(self, entry: Entry, bucket: Bucket, now_ms: int) -> None:
+    def _check_again(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> None:
         """Recheck an expired record with exponential backoff, because its leader may fail to remove it."""
-        if 0 <= (expiry_ms := _expiry_of(entry, bucket)) <= now_ms:
-            self._schedule([entry.digest], now_ms + max(GRACE_MS, now_ms - expiry_ms))
+        if 0 <= (expiry_ms := _expiry_of(entry, bucket)) <= as_of_ms:
+            self._schedule([entry.digest], as_of_ms + max(GRACE_MS, as_of_ms - expiry_ms))
 
-    def _to_leaders(self, entries: Sequence[Entry], now_ms: int) -> None:
+    def _to_leaders(self, entries: Sequence[Entry], as_of_ms: int) -> None:
         """Pass records of strongly consistent buckets to their leaders, which remove what is due."""
         if entries:
-            self.expired += self._collect_strong(entries, now_ms)
+            self.expired += self._collect_strong(entries, as_of_ms)
 
     def _defer(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
         """Defer the digests after ``last``, or all if it is empty, to the next step; returns the others."""
@@ -250,27 +292,27 @@ class Collector:
         self._store.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
         return digests[:stop]
 
-    def _schedule_expiry(self, entries: Iterable[Entry], now_ms: int) -> None:
+    def _schedule_expiry(self, entries: Iterable[Entry], as_of_ms: int) -> None:
         """Schedule some entries for the time at which their next value expires."""
-        times = [(versions.next_expiry(entry.value or b"", now_ms), entry.digest) for entry in entries]
+        times = [(versions.next_expiry(entry.value or b"", as_of_ms), entry.digest) for entry in entries]
         if due := [(time, digest) for time, digest in times if time >= 0]:
             digests = b"".join(digest for _, digest in due)
             self._store.deadlines.add(len(due), digests, array("q", [time for time, _ in due]))
 
-    def _write(self, changes: Changes, now_ms: int) -> Changes:
+    def _write(self, changes: Changes, as_of_ms: int) -> Changes:
         """Store pruned version sets, and remove the empty ones. Returns the changes as they were applied."""
-        changes = self._keep_recent_dots(changes, now_ms)
+        changes = self._keep_recent_dots(changes, as_of_ms)
         gone = [entry for entry, remaining in changes if not remaining]
         self._store.remove(gone)
         self._removed += len(gone)
         self.expired += sum(
             [
-                _has_expired(entry.value or b"", now_ms) and not _has_expired(remaining, now_ms)
+                _has_expired(entry.value or b"", as_of_ms) and not _has_expired(remaining, as_of_ms)
                 for entry, remaining in changes
                 if not entry.space & ELEMENTS
             ]
         )
-        changed = [self._record(entry, remaining, now_ms) for entry, remaining in changes if remaining]
+        changed = [self._record(entry, remaining, as_of_ms) for entry, remaining in changes if remaining]
         # Commit version sets with only tombstones separately. They may use the space that a full disk
         # reserves for deletes, which a batch with live values may not.
         dead: list[Record] = []
@@ -288,7 +330,7 @@ class Collector:
         self.reduced += len(changed)
         return changes
 
-    def _keep_recent_dots(self, changes: Changes, now_ms: int) -> Changes:
+    def _keep_recent_dots(self, changes: Changes, as_of_ms: int) -> Changes:
         """Keep tombstones for expired values that are so recent that an update may get an older timestamp.
 
         Suppose that this node removes such a value without a trace, and then coordinates an update of the
@@ -296,119 +338,117 @@ class Collector:
         value would then hide the update. The tombstone keeps the update's timestamp above it until
         ``kept_until_ms``, when backdating can no longer reach that far.
         """
-        # Only a node that is alone has a horizon in the future, and it has no other replica.
-        if self._store.horizon > timestamp_at(now_ms + GRACE_MS + self._horizon_ms):
+        # Only a single node has a horizon in the future.
+        wall_ms = as_of_ms + GRACE_MS
+        is_only_replica = self._store.horizon > timestamp_at(wall_ms + self._horizon_ms)
+        if is_only_replica:
             return changes
-        kept: list[tuple[Entry, bytes]] = []
+        adjusted: list[tuple[Entry, bytes]] = []
         for entry, remaining in changes:
             stored = entry.value or b""
-            until_ms = (
-                0 if remaining else self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
-            )
-            # `all_gone_at` is the time from which a set may vanish without a tombstone, or -1 for never. All
-            # other changes are applied as they are.
-            if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
-                kept.append((entry, remaining))
+            if remaining or not _needs_no_tombstone(stored, as_of_ms):
+                adjusted.append((entry, remaining))
+                continue
+            until_ms = self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
+            if until_ms <= as_of_ms:
+                adjusted.append((entry, b""))
                 continue
             self._schedule([entry.digest], until_ms)
             if not versions.is_dead(stored):
-                kept.append((entry, pruning.without_payloads(stored)))
-        return kept
+                adjusted.append((entry, pruning.as_tombstones(stored)))
+        return adjusted
 
     def _with_buckets(self, entries: Iterable[Entry]) -> list[tuple[Entry, Bucket]]:
         """Pair entries with their buckets, without unreadable records and those in retired spaces."""
         pairs = [(entry, self._store.buckets.of_record(entry.name)) for entry in entries if entry.name]
         return [(entry, bucket) for entry, bucket in pairs if entry.value and bucket.owns_space(entry.space)]
 
-    def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
+    def _can_skip(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bool:
         """Return True if the full scan should leave a record as it is."""
         return versions.is_lasting_value(entry.value or b"", bucket.flushed_at)
 
-    def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
+    def _prune_entry(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bytes:
         """Count a scanned record in the statistics, and return its pruned version set."""
         stored, is_key = entry.value or b"", not entry.space & ELEMENTS
         _, values = decoded = versions.decode(stored)
-        if any(value.expires_at_ms > now_ms for value in values):
+        if any(value.expires_at_ms > as_of_ms for value in values):
             self._ttl_records += 1
             if is_key:
-                self._counting[bucket.name] = self._counting.get(bucket.name, 0) + 1
+                self._expiring[bucket.name] = self._expiring.get(bucket.name, 0) + 1
         if len(values) > 1 and is_key:
-            live = len(versions.siblings(stored, bucket.flushed_at, now_ms))
+            live = len(versions.siblings(stored, bucket.flushed_at, as_of_ms))
             if live > 1:
                 self._sibling_keys += 1
                 self._siblings_max = max(self._siblings_max, live)
-        return self._prune_set(bucket, entry.name, stored, decoded, now_ms)
+        return self._prune_set(bucket, entry.name, stored, decoded, as_of_ms)
 
-    def without_purgeable(self, name: bytes, stored: bytes, by_age: bool = False) -> bytes:
+    def without_purgeable(self, name: bytes, stored: bytes, ignores_outages: bool = False) -> bytes:
         """Return a version set without the tombstones and expired values that may be purged now.
 
-        Anti-entropy compares these sets, so that replicas match even if only one of them has purged.
+        Anti-entropy compares these sets, so that replicas match even if only one of them has purged. This
+        changes no record, so it judges expiries by the wall clock, without ``GRACE_MS``.
 
         Args:
-            by_age: Purge by age alone, as if no node had ever been down.
+            ignores_outages: Purge by age as if no node had ever been down.
         """
         bucket, census = self._store.buckets.of_record(name), self._store.census
         if census is not None and census.may_purge((digest_in(bucket, name), name, stored), census.proven):
             return b""
-        return self._prune_set(bucket, name, stored, versions.decode(stored), self._clock.wall_ms(), by_age)
+        return self._prune_set(
+            bucket, name, stored, versions.decode(stored), self._clock.wall_ms(), ignores_outages
+        )
 
     def _prune_set(
-        self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
+        self,
+        bucket: Bucket,
+        name: bytes,
+        stored: bytes,
+        decoded: Decoded,
+        as_of_ms: int,
+        ignores_outages: bool = False,
     ) -> bytes:
         """Return a version set without its garbage; ``b""`` if nothing is left."""
         entries, values = decoded
-        tombstones, clocks, aged = self._horizons(values, now_ms, by_age)
+        horizons = self._horizons(values, as_of_ms, ignores_outages)
         limits = {
             "flushed_at": bucket.flushed_at,
-            "now_ms": now_ms,
-            "tombstone_horizon": tombstones,
-            "entry_horizon": clocks,
+            "now_ms": as_of_ms,
+            "tombstone_horizon": horizons.tombstones,
+            "entry_horizon": horizons.clock_entries,
         }
         # A typed version set holds a counter, or the head of a collection.
         if typed.is_typed(stored):
-            return pruning.prune_key(stored, entries, values, **limits, fold_horizon=aged)
-        return collect(stored, entries, values, **limits, lww=bucket.properties.lww)
+            return pruning.prune_key(stored, entries, values, **limits, fold_horizon=horizons.by_age)
+        return prune_string(stored, entries, values, **limits, lww=bucket.properties.lww)
 
-    def _horizons(self, values: Sequence[versions.Value], now_ms: int, by_age: bool) -> tuple[int, int, int]:
-        """Return the timestamps below which a key's garbage may be purged.
-
-        There are three, because they need different evidence:
-
-        * Tombstones need a proof, or else must be both ``horizon_ms`` old and below ``Store.horizon``, which
-          stands still while a node is down.
-        * Clock entries need a proof or ``Store.horizon``. On a node that is alone, that lies in the future,
-          so they go at once.
-        * The third is the limit of tombstones without the proof. Old totals of counters are folded below it.
-
-        A partial proof does not count here, because it allows only the removal of whole records.
-        """
-        by_age_only = timestamp_at(max(0, now_ms - self._horizon_ms))
-        horizon = by_age_only if by_age else self._store.horizon
-        aged, proven = min(by_age_only, horizon), self._store.proven
+    def _horizons(self, values: Sequence[versions.Value], as_of_ms: int, ignores_outages: bool) -> Horizons:
+        """Return the timestamps below which the garbage of a key with these values may be purged."""
+        old_enough = timestamp_at(max(0, as_of_ms - self._horizon_ms))
+        horizon = old_enough if ignores_outages else self._store.horizon
+        by_age = min(old_enough, horizon)
+        proven = self._store.proven
         if proven and max(map(pruning.proof_needed, values), default=0) >= proven:
             # A backdated or expiring value may have been written long after its timestamp, so some replica
             # may still lack it. The proof applies to a key only once it covers all of its values.
             proven = 0
-        return max(aged, proven), max(horizon, proven), aged
+        return Horizons(tombstones=max(by_age, proven), clock_entries=max(horizon, proven), by_age=by_age)
 
-    def _record(self, entry: Entry, remaining: bytes, now_ms: int) -> Record:
+    def _record(self, entry: Entry, remaining: bytes, as_of_ms: int) -> Record:
         """Build the record that replaces an entry's version set (``base``) by ``remaining`` (``stored``).
 
         It is made from the scanned entry, because a second read might exceed the read limit.
         """
-        # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
-        cut = 1 + entry.name[0]
         bucket = self._store.buckets.of_record(entry.name)
         record = Record(
             bucket=bucket.name,
-            key=entry.name[cut + 2 :],
+            key=key_of(entry.name),
             name=entry.name,
             digest=entry.digest,
             stored=remaining,
             base=entry.value or b"",
             readable=True,
             flushed_at=bucket.flushed_at,
-            now_ms=now_ms,
+            now_ms=as_of_ms,
             dot_source=self._store,
         )
         record.changed = True

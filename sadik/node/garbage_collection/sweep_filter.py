@@ -32,6 +32,7 @@ def select_candidates(
     keys that still have elements.
 
     Args:
+        page: Only dead records, from a scan with ``dead=True``.
         strong: The strongly consistent buckets.
         hiding: The buckets whose dead keys may hide elements.
     """
@@ -49,8 +50,9 @@ def select_candidates(
             bucket, is_strong = own, own in strong
             space = buckets.get(own).space | ELEMENTS if own in hiding else 0
         is_wanted = is_strong or versions.timestamp_max(_part(values, value_at, value_stop)) < proven
-        # If the name ends with the key, the record is a key and no element. Look for one element of it.
-        if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:
+        is_key = key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop
+        if not is_wanted and space and is_key:
+            # One element suffices, so the scan is limited to 1 record and 1 byte.
             first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
             is_wanted = bool(scan(first, last, 1, 1, space))
         if is_wanted:
@@ -59,6 +61,9 @@ def select_candidates(
 
 
 def _part(data: bytes, start: int, stop: int) -> bytes:
-    """Return ``data[start:stop]``. Compiled, ``text`` is a C pointer, so this needs no slice object."""
+    """Return ``data[start:stop]``.
+
+    Compiled, ``text`` is a C pointer, which needs no slice object. The condition is its bounds check.
+    """
     text = data
     return text[start:stop] if 0 <= start <= stop <= len(data) else data[start:stop]

@@ -3,10 +3,11 @@
 ``collector.py`` runs it a page at a time. A sweep scans only the records that the engine has flagged as
 *dead*, which have nothing but tombstones, so it needs no queue. A sweep starts:
 
-* when a proof has raised ``Store.proven_max``, the timestamp below which tombstones may be purged;
+* when a proof has raised ``Store.proven_max``, which is the timestamp of the current proof, full or partial;
 * when ``has_swept`` requests one, which the next proof does before it completes;
 * every minute, if there are strongly consistent buckets, whose leaders purge their tombstones.
 
+A partial proof spares the records in ``Store.census``. Purging by age is left to ``collector.py``.
 ``features/collections/hidden_elements.py`` extends the sweep, to remove the elements that a dead key hides.
 """
 
@@ -29,7 +30,7 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 _STRONG_INTERVAL_NS: Final = 60_000_000_000
 """Strongly consistent buckets need no proof, so a timer starts their sweeps."""
 _TOMBSTONE_NS: Final = 50_000
-"""The expected time per tombstone. Any more counts as wasted, as with an engine that reads every key."""
+"""The expected time per tombstone. A sweep's time beyond that is *wasted*, as if it reads live keys too."""
 _REST_FACTOR: Final = 20
 """The pause after a sweep is this many times as long as its wasted time."""
 _REST_MAX_NS: Final = 600_000_000_000
@@ -55,15 +56,16 @@ class TombstoneSweeper:
         # The lowest value of ``Store.proven_max`` during the latest sweep. If purging was suspended during
         # it, some pages kept their tombstones, and the difference makes another sweep due.
         self._proven = 0
-        # The latest time requested through ``has_swept``: so far, when the current sweep began, and when the
-        # last finished sweep began.
-        self._requested_ms = self._began_ms = self._swept_ms = -1
+        # The latest time that was requested through ``has_swept``.
+        self._requested_ms = -1
+        # The request that the current sweep serves, and the one that the last finished sweep has served.
+        self._serving_ms = self._swept_ms = -1
         # The buckets in which the sweep examines all dead records, and those in which it examines the dead
         # keys that still have elements. Only the subclass for collections fills `_hiding`.
         self._strong: set[bytes] = set()
         self._hiding: set[bytes] = set()
-        # The wasted time (see `_TOMBSTONE_NS`) and the number of records of the latest sweep.
-        self._wasted_ns = self._read = 0
+        # The wasted time of the latest sweep, which is negative if it was fast, and its number of records.
+        self._wasted_ns = self._records_read = 0
         self._ended_ns = self._clock.monotonic_ns()
 
     def has_swept(self, since_ms: int) -> bool:
@@ -71,7 +73,7 @@ class TombstoneSweeper:
         now_ms = self._clock.wall_ms()
         if now_ms < self._requested_ms:
             # The clock was set back.
-            self._requested_ms = self._began_ms = self._swept_ms = -1
+            self._requested_ms = self._serving_ms = self._swept_ms = -1
         if self._swept_ms >= since_ms:
             return True
         # A sweep that begins now cannot cover keys that die later, so never request a future time.
@@ -101,21 +103,25 @@ class TombstoneSweeper:
                 gone += self._purgeable(entries, bucket)
         self._store.remove(gone)
         self.removed += len(gone)
-        self._read += page.taken
-        self._after, self._ended_ns = page.last, self._clock.monotonic_ns()
+        self._records_read += page.taken
+        self._after = page.last
+        self._ended_ns = self._clock.monotonic_ns()
         self._wasted_ns += self._ended_ns - began_ns - page.taken * _TOMBSTONE_NS
         if page.last == LAST_DIGEST:
-            self._after, self._swept_ms = None, self._began_ms
+            self._after = None
+            self._swept_ms = self._serving_ms
         return True
 
     def _begin(self) -> bool:
         """Start a sweep if one is due, and the pause after the last one is over. Returns True if it has."""
-        store, rested_ns = self._store, self._clock.monotonic_ns() - self._ended_ns
+        store = self._store
+        now_ns = self._clock.monotonic_ns()
+        rested_ns = now_ns - self._ended_ns
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
         is_asked = self._requested_ms > self._swept_ms
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
-        if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
+        if not is_asked and self._records_read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
         # `proven_max` is 0 while purging is suspended.
         is_due = is_asked or store.proven_max not in (0, self._proven)
@@ -124,10 +130,13 @@ class TombstoneSweeper:
         self._strong = {name for name, bucket in store.buckets.by_name.items() if bucket.is_strong}
         if not (is_due or self._strong):
             # There is nothing to sweep, so restart the timer for strongly consistent buckets.
-            self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
+            self._ended_ns = now_ns
+            self._wasted_ns = 0
             return False
-        self._after, self._proven, self._wasted_ns = b"", store.proven_max, 0
-        self._began_ms, self._read = self._requested_ms, 0
+        self._after = b""
+        self._proven = store.proven_max
+        self._serving_ms = self._requested_ms
+        self._wasted_ns = self._records_read = 0
         return True
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:

@@ -17,6 +17,8 @@ _CATCH_UP_MS = 1_800_000
 If ``_CATCH_UP_ROUNDS`` anti-entropy rounds take longer, their time counts instead.
 """
 _CATCH_UP_ROUNDS = 3
+_SUSPENDED_MS = 1_800_000
+"""This long between two calls of ``advance`` means that the process did not run."""
 _MINUTE = timestamp_at(60_000)
 
 
@@ -30,7 +32,8 @@ class Horizon:
     Attributes:
         timestamp: Older tombstones may be purged. The timestamp does not advance while a node is down,
             nor during the catch-up time after that or after this node's start. A node that has missed a
-            purged tombstone would resurrect the value.
+            purged tombstone would resurrect the value. It falls if the wall clock is set back, which only
+            delays purging: ``ProofRecord.horizon`` remembers the maximum.
     """
 
     def __init__(self, horizon_ms: int, exchange_interval_ms: int) -> None:
@@ -50,16 +53,18 @@ class Horizon:
         """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
         return -(-self.timestamp // _MINUTE) * _MINUTE
 
-    def advance(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
+    def advance(
+        self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, has_waiting_hints: bool = False
+    ) -> int:
         """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
 
         Args:
             up: Whether each node of the layout is up. Any False restarts the catch-up time, so the caller
                 may add other conditions, such as that no rebalancing is in progress.
             rounds: The count of complete anti-entropy rounds with all other nodes, since the start.
-            waiting: A live node has not received all of its hints yet, so it may lack writes.
+            has_waiting_hints: A live node has not received all of its hints yet, so it may lack writes.
         """
-        if not waiting:
+        if not has_waiting_hints:
             self._hints_wait_since_ms = None
         elif self._hints_wait_since_ms is None:
             self._hints_wait_since_ms = now_ms
@@ -71,13 +76,13 @@ class Horizon:
         # of that time. So a long gap between two calls counts as an outage.
         passed_ms = 0 if self._checked_ms is None else now_ms - self._checked_ms
         self._checked_ms = now_ms
-        if passed_ms >= _CATCH_UP_MS or hints_are_stuck or not all(up):
+        if passed_ms >= _SUSPENDED_MS or hints_are_stuck or not all(up):
             self._all_up_since_ms, self._rounds_at_outage = None, rounds
         elif self._all_up_since_ms is None:
             self._all_up_since_ms = now_ms
         elif now_ms - self._all_up_since_ms < self._catch_up_ms:
             # Time during which anti-entropy skips a node does not count as catch-up time.
-            self._all_up_since_ms += passed_ms if waiting else 0
-        elif not waiting and (not self._is_manual or rounds > self._rounds_at_outage):
+            self._all_up_since_ms += passed_ms if has_waiting_hints else 0
+        elif not has_waiting_hints and (not self._is_manual or rounds > self._rounds_at_outage):
             self.timestamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.timestamp

@@ -33,6 +33,8 @@ While members are absent, the proof is *partial* (``partial.py``), and has three
 Suppose that C is absent, and a key is created after the census and then deleted. C never had the key, so its
 tombstone may go. But a hint for C may still have the value, and would bring it back when C returns.
 
+During DISCARD, a member with hints sends CHECK to the keys' primaries, to learn which hints are obsolete.
+
 REPORT does no work. It follows each DRAIN and COMPARE, to read the members' clocks and counters at a moment
 when all of them have finished that step.
 
@@ -113,8 +115,8 @@ class ProofLeader(BackgroundWorker):
 
     async def _prove(self, nodes: list[NodeId]) -> None:
         """Run proofs among ``nodes`` until a member fails or changes its epoch, which raises."""
-        # `present()` is all members that have not left the cluster, whether they are up or down.
-        is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
+        is_partial = {*nodes} != self._participant.all_members()
+        cluster = self._participant.cluster_digest()
         if is_partial:
             # This raises if some of the nodes run a release without partial proofs.
             self._members.check_level(levels.ABSENCES, "tombstone purges during an outage", among=nodes)
@@ -165,6 +167,7 @@ class ProofLeader(BackgroundWorker):
             # must complete a later one.
             await self._step(ProofStep.COMPARE, {node: reply.rounds for node, reply in replies.items()})
             replies = await self._step(ProofStep.REPORT)
+        # The caller needs current clocks, even if there are no hops.
         return await self._step(ProofStep.REPORT)
 
     async def _step(
@@ -185,9 +188,9 @@ class ProofLeader(BackgroundWorker):
         # them. Normally a directory that lacks a used proof is refused as an old copy. But if A and B purge
         # while C is absent, C must be able to return without the proof, and an old snapshot of B must not. So
         # the members store and gossip which directories took part (`members/proof_record.py`).
-        directories = [
-            reply.directory for reply in self._initial_replies.values() if step == ProofStep.FORGET
-        ]
+        directories = []
+        if step == ProofStep.FORGET:
+            directories = [reply.directory for reply in self._initial_replies.values()]
         requests = {
             node: ProofRequest(step, first.epoch, after[node] if after else 0, proof, directories)
             for node, first in self._initial_replies.items()

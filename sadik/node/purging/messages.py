@@ -19,7 +19,10 @@ TIMEOUT_MS: Final = 10_000
 
 
 class ProofStep(IntEnum):
-    """A task for each member. A step may be repeated. The numbers are sent, so they must not change."""
+    """A task for each member. A step may be repeated.
+
+    The numbers are sent, so they must not change. They do not give the order of the steps.
+    """
 
     REPORT = 0
     """Report the member's state, and do nothing else."""
@@ -70,6 +73,7 @@ class ProofReply(Packed, frozen=True):
         waits: The reason why the step is not done, or empty.
         epoch: Changes with every event that may undo an earlier step, such as a restart.
         cluster: A digest of the layout, of the members' names, and of those that are absent.
+        wall_ms: The member's wall clock, in Unix ms.
         rounds: The number of the last anti-entropy round that the member has begun.
         hops: The number of rounds that a write may need to get from one replica to all others.
         recorded: The number of the last proof that the member has stored.

@@ -6,13 +6,17 @@
   so their tombstones stay. It cannot hold a record that was first written after it left.
 * DISCARD removes the hints for absent members whose values would outlive their purged tombstones. The node
   that has the hints asks the keys' live primaries which of them are obsolete (CHECK).
+
+A hint is *obsolete* if merging it into a primary's record would leave nothing but tombstones that the proof
+lets that primary purge. One primary's answer suffices, although a single copy may normally be stale. The
+earlier steps have brought every write below the proof's timestamp to all connected replicas, so they all have
+these tombstones.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
 from itertools import compress, starmap
 from typing import Final
 
@@ -45,7 +49,7 @@ AskPrimary = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
 
 
 class PartialProofs:
-    """The state of this member's partial proofs. Each new epoch (see ``ProofReply``) replaces it."""
+    """The state of this member's partial proofs. The participant builds a new one at each suspension."""
 
     def __init__(
         self,
@@ -95,9 +99,9 @@ class PartialProofs:
             # new write during the check is not removed.
             pages = [HintPage([], after)]
             try:
-                while len(pages) <= _PAGES_IN_FLIGHT and (at := pages[-1].after) is not None:
+                while len(pages) <= _PAGES_IN_FLIGHT and (cursor := pages[-1].after) is not None:
                     began_ns = self._now_ns()
-                    pages.append(self._hints.take(owner, at, _PAGE_HINTS, _PAGE_BYTES, only_sets=True))
+                    pages.append(self._hints.take(owner, cursor, _PAGE_HINTS, _PAGE_BYTES, only_sets=True))
                     await self._throttle.rest(self._now_ns() - began_ns)
                 await wait_all(self._discard_obsolete(page.hints, absent, ask) for page in pages)
             finally:
@@ -128,37 +132,54 @@ class PartialProofs:
                 if node not in absent:
                     by_primary[node].append(hint)
         for obsolete in await wait_all(starmap(at_primary, by_primary.items())):
+            # This removes the hints as if their target had them.
             self._hints.delivered(obsolete)
 
-    def find_obsolete(self, hints: Sequence[Item], proven: int) -> bytes:
-        """Return 1 for each hint of which this primary would keep nothing, and otherwise 0.
+    def find_obsolete(self, hints: Sequence[Item], proven_before: int) -> bytes:
+        """Answer CHECK with a byte for each hint, and add the records of some that stay to the census.
 
-        The test merges the hint into the local version set, and purges the tombstones below ``proven``.
+        In the first of the two requests the hints have no version sets, and 1 asks for the set. In the
+        second, 1 means that the hint is obsolete.
+
+        Args:
+            proven_before: The timestamp of the proof, below which tombstones will be purged.
         """
         if not self._has_census:
             raise Unavailable("a primary replica has not finished scanning its records")
-        return bytes(self._is_obsolete(hint, proven) for hint in hints)
+        return bytes(self._check_hint(hint, proven_before) for hint in hints)
 
-    def _is_obsolete(self, hint: Item, proven: int) -> bool:
-        """Whether nothing would remain of a record after merging a hint and purging.
+    def _check_hint(self, hint: Item, proven_before: int) -> bool:
+        """Answer for one hint. A record is *pinned* into the census if its tombstone must outlive the hint.
 
-        The hinted set is empty in the first of the two requests, where True only means that the set is worth
-        sending. A local record that is unreadable (None) never makes a hint obsolete.
+        A hint that stays may hold a deleted value, which would reach the absent node, and return from there
+        after the tombstone's purge.
         """
         digest, name, hinted = hint
         (stored,) = self._store.sets([digest])
-        if stored is not None:
-            with suppress(CorruptRecord, LimitReached):
-                merged = versions.merge(stored, hinted)
-                if not merged or self.census.may_purge((digest, name, merged), proven):
-                    return True
-                # An expired value is no tombstone until it is pruned, so test the pruned set too.
-                remaining = self._without_purgeable(name, merged, False)
-                if not remaining or self.census.may_purge((digest, name, remaining), proven):
-                    return True
-        if stored is None or hinted:
-            # The hint stays, because it may have a value that this primary lacks. It may also hold a deleted
-            # value, which would reach the absent node and return from there after the purge. So add the
-            # record to the census, which keeps its tombstone.
+        if stored is None:
+            # The local record is unreadable, and may be such a tombstone.
             self.census.pin(digest)
+            return False
+        if not hinted:
+            # If the record outlives this proof by itself, it needs no pin. The next proof checks again.
+            return self._leaves_nothing(digest, name, stored, b"", proven_before)
+        if self._leaves_nothing(digest, name, stored, hinted, proven_before):
+            return True
+        # The local record may be purged, but the hint must stay, because it has a write that this one lacks.
+        self.census.pin(digest)
         return False
+
+    def _leaves_nothing(
+        self, digest: bytes, name: bytes, stored: bytes, hinted: bytes, proven_before: int
+    ) -> bool:
+        """Return True if nothing would remain of a record after merging ``hinted`` and purging."""
+        try:
+            merged = versions.merge(stored, hinted)
+            if not merged or self.census.may_purge((digest, name, merged), proven_before):
+                return True
+            # An expired value is no tombstone until it is pruned, so test the pruned set too.
+            ignores_outages = False
+            remaining = self._without_purgeable(name, merged, ignores_outages)
+            return not remaining or self.census.may_purge((digest, name, remaining), proven_before)
+        except (CorruptRecord, LimitReached):
+            return False

@@ -7,6 +7,10 @@ A replica that is being filled gets old records in any order, such as the head r
 its elements. So a proof is valid only until the next restart, link change, rebalancing, restore or data loss.
 Each of these starts a new *epoch* of this member.
 
+The member's ``ProofRecord`` survives restarts, and is gossiped. Its ``recorded`` is the last full proof that
+this directory has stored, and ``partial`` the last partial one. ``forgotten`` is the last full proof by which
+some member purges, so it is never later than ``recorded``. A directory that lacks it is an *old copy*.
+
 Restores use this module too: ``outdated_since`` finds the records of an old copy whose tombstones may have
 been purged, and which would therefore resurrect deleted data.
 """
@@ -29,7 +33,7 @@ from sadik.members.membership import Membership
 from sadik.members.proof_record import Proof
 from sadik.node.barrier import ALL_ABSENT, Barrier
 from sadik.node.data.items import Item
-from sadik.node.data.purges import Purges
+from sadik.node.data.purges import Purges, greatest_by_bucket
 from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.partial import PartialProofs
@@ -66,10 +70,11 @@ class ProofParticipant:
         purges: Purges,
         make_partial: Callable[[], PartialProofs],
     ) -> None:
-        self._make_partial, self._partial = make_partial, make_partial()
+        self._make_partial = make_partial
+        self._partial = make_partial()
         self.purges = purges
         self._members = members
-        self._record = members.proofs
+        self._proof_record = members.proofs
         self._store = store
         self._hints = hints
         self._exchange = exchange
@@ -93,9 +98,15 @@ class ProofParticipant:
         )
 
     def group(self) -> set[NodeId]:
-        """The nodes that take part in a proof: all members, or else all nodes that this one is linked to."""
+        """Return the nodes that take part in a proof: all members, or the linked nodes if any is absent."""
         members = self._members
-        return {members.me, *members.linked()} if members.absent() else members.present()
+        if members.absent():
+            return {members.me, *members.linked()}
+        return self.all_members()
+
+    def all_members(self) -> set[NodeId]:
+        """Return the members that have not left the cluster, whether they are up or down."""
+        return self._members.present()
 
     def suspend(self) -> None:
         """Stop removing tombstones until a new proof is complete, and start a new epoch.
@@ -103,15 +114,17 @@ class ProofParticipant:
         The census is discarded too, because a node that was absent may have received newer records since.
         """
         self._suspensions += 1
-        self._store.proven, self._store.census, self._partial = 0, None, self._make_partial()
+        self._store.proven = 0
+        self._store.census = None
+        self._partial = self._make_partial()
         self._exchange.merges_busy_keys = False
 
     def note_loss(self) -> None:
         """Record that this node may lack writes that it once had, or should have."""
         self.suspend()
-        self._record.note_loss(self._now_ms())
+        self._proof_record.note_loss(self._now_ms())
 
-    def check(self) -> None:
+    def suspend_if_unsafe(self) -> None:
         """Suspend purging if the engine has lost data, or if new writes could fall below the proof."""
         if self._store.engine.losses != self._losses:
             self._losses = self._store.engine.losses
@@ -132,22 +145,25 @@ class ProofParticipant:
         members = self._members
         replies = await self._suspend_all()
         # A node that has just joined may not have heard of the horizon yet.
-        self._record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
+        self._proof_record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
         damaged = _damaged_since(replies, made_ms)
-        # Sorting keeps the greatest timestamp of each bucket.
-        evicted = dict(sorted(eviction for reply in replies.values() for eviction in reply.evicted.items()))
+        evicted = greatest_by_bucket(reply.evicted for reply in replies.values())
 
         def is_outdated(item: Item) -> bool:
             key_digest, name, stored = item
-            bucket, view = self._store.buckets.of_record(name), members.view
-            # A tombstone for a record at or above the cutoff would still exist, and wins the merge.
-            if versions.timestamp_max(stored) >= self.purges.cluster_cutoff(
-                bucket, evicted.get(bucket.name, 0)
-            ):
+            bucket = self._store.buckets.of_record(name)
+            if bucket.is_strong:
+                # Proofs do not cover such a bucket, whose partitions' leaders decide what it holds.
                 return False
+            cutoff = self.purges.cluster_cutoff(bucket, evicted.get(bucket.name, 0))
+            if versions.timestamp_max(stored) >= cutoff:
+                # A tombstone for this record would still exist, and wins the merge.
+                return False
+            # The layout is the current one, while `damaged` stays as of the suspension.
+            view = members.view
+            replicas = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
             # If all replicas have lost data, the record may have been lost and not deleted, so restore it.
-            owners = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
-            return not bucket.is_strong and not damaged.issuperset(owners)
+            return any(replica not in damaged for replica in replicas)
 
         return is_outdated
 
@@ -157,12 +173,16 @@ class ProofParticipant:
         It is then impossible to tell whether an old record of that partition was lost or deleted. Otherwise
         the result is empty. This suspends purging on all reachable members.
         """
-        damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
+        damaged = _damaged_since(await self._suspend_all(), made_ms)
+        if not damaged:
+            return []
+        view = self._members.view
         is_damaged = np.array([node in damaged for node in view.nodes])
-        primaries = (
-            [view.targets(n).primaries for n in self._store.buckets.replica_counts()] if damaged else []
-        )
-        return sorted(damaged) if any(is_damaged[table].all(axis=1).any() for table in primaries) else []
+        for n in self._store.buckets.replica_counts():
+            # The table has a row of node numbers for each partition.
+            if is_damaged[view.targets(n).primaries].all(axis=1).any():
+                return sorted(damaged)
+        return []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
         """Suspend the members that can be reached. A broken link has suspended the others."""
@@ -177,64 +197,85 @@ class ProofParticipant:
             self.suspend()
         elif request.step == ProofStep.CHECK:
             obsolete = self._partial.find_obsolete(request.hints, request.proof.stamp)
-        elif request.epoch == self._epoch():
+        elif request.epoch == self._checked_epoch():
             waits = await self._run_step(request)
         # The epoch is read after the step, so the leader also notices a suspension during the step.
         return ProofReply(
             waits=waits,
-            epoch=self._epoch(),
-            cluster=self.cluster(),
+            epoch=self._checked_epoch(),
+            cluster=self.cluster_digest(),
             wall_ms=self._now_ms(),
             rounds=self._exchange.rounds_begun,
             hops=self._exchange.hops,
-            recorded=self._record.number,
-            lost_ms=self._record.lost_ms,
+            recorded=self._proof_record.number,
+            lost_ms=self._proof_record.lost_ms,
             evicted=self.purges.evicted() if request.step == ProofStep.SUSPEND else {},
             directory=self._members.node_info.directory,
             obsolete=obsolete,
-            horizon=self._record.horizon,
+            horizon=self._proof_record.horizon,
         )
 
     async def _run_step(self, request: ProofRequest) -> str:
         """Work on a step. Returns the reason why it is not done yet, or ``""``."""
-        census = self._store.census
         match request.step:
             case ProofStep.DRAIN:
                 return await self._drain()
-            case ProofStep.GIVE_BACK if not self._rebalancing.ensure_cleaned_up():
-                return "is still rebalancing"
+            case ProofStep.GIVE_BACK:
+                return "" if self._rebalancing.ensure_cleaned_up() else "is still rebalancing"
             case ProofStep.COMPARE:
-                # Rounds normally skip the keys that clients are writing, and then do not count as complete.
-                # One hot key would block every proof.
-                self._exchange.merges_busy_keys = True
-                if self._exchange.last_complete_round <= request.after:
-                    return "has not completed its next anti-entropy round"
+                return self._compare(last_begun_round=request.after)
             case ProofStep.CENSUS:
                 return await self._take_census(request)
             case ProofStep.DISCARD:
                 return await self._discard_hints(request.proof)
-            # `forgotten` is the last full proof by which some member purges. Storing an earlier one would
-            # make this directory look like an old copy. `census` is set only in a partial proof, where the
-            # CENSUS step has already waited for `_has_cleared`.
-            case ProofStep.RECORD if request.proof > self._record.forgotten:
-                if census is None and not self._has_cleared(request.after):
-                    return _REMOVING_ELEMENTS
-                # The first sync keeps a power failure from undoing a delete that the proof covers. The second
-                # puts the proof itself on disk, before any member purges by it.
-                await self._sync()
-                if census is None:
-                    self._record.record(request.proof)
-                else:
-                    self._record.record_partial(request.proof)
-                await self._sync()
-            case ProofStep.FORGET if census is not None:
-                self._record.note_partial_purge(request.directories)
-                census.proven = self._record.partial.stamp
-            case ProofStep.FORGET if request.proof == self._record.recorded:
-                # This puts the proof into the log before the first purged tombstone.
-                self._record.note_purge(request.proof)
-                self._store.proven = request.proof.stamp
+            case ProofStep.RECORD:
+                return await self._record_proof(request)
+            case ProofStep.FORGET:
+                self._start_purging(request)
+        # REPORT has no work.
         return ""
+
+    def _compare(self, last_begun_round: int) -> str:
+        """Run the COMPARE step: wait for a later anti-entropy round."""
+        # A round that skips the keys which clients are writing does not count as complete, so one hot key
+        # would block every proof. Rounds merge such keys from now until the next suspension.
+        self._exchange.merges_busy_keys = True
+        if self._exchange.last_complete_round <= last_begun_round:
+            return "has not completed its next anti-entropy round"
+        return ""
+
+    async def _record_proof(self, request: ProofRequest) -> str:
+        """Run the RECORD step."""
+        if request.proof <= self._proof_record.forgotten:
+            # This is a late request: members purge by this proof or a later one, so all have stored that.
+            # Storing an earlier one would make this directory look like an old copy.
+            return ""
+        is_partial = self._store.census is not None
+        # In a partial proof, the CENSUS step has already waited for this.
+        if not is_partial and not self._has_cleared(request.after):
+            return _REMOVING_ELEMENTS
+        # The first sync keeps a power failure from undoing a delete that the proof covers. The second puts
+        # the proof itself on disk, before any member purges by it.
+        await self._sync()
+        if is_partial:
+            self._proof_record.record_partial(request.proof)
+        else:
+            self._proof_record.record(request.proof)
+        await self._sync()
+        return ""
+
+    def _start_purging(self, request: ProofRequest) -> None:
+        """Run the FORGET step. The log gets the proof before the first purged tombstone."""
+        census = self._store.census
+        if census is not None:
+            # The census belongs to this epoch, in which RECORD has stored the proof. It cannot be compared
+            # with the request's, because `record_partial` may store it under an earlier number.
+            self._proof_record.note_partial_purge(request.directories)
+            census.proven = self._proof_record.partial.stamp
+        elif request.proof == self._proof_record.recorded:
+            self._proof_record.note_purge(request.proof)
+            self._store.proven = request.proof.stamp
+        # Otherwise the request is late. Ignoring it only keeps tombstones until the next proof.
 
     async def _drain(self) -> str:
         """Run the DRAIN step. Hints for nodes that are down may stay, because DISCARD handles them."""
@@ -261,7 +302,7 @@ class ProofParticipant:
             return "is still scanning its records"
         if self._store.census is None:
             # Earlier partial proofs may have purged tombstones of records that this census contains.
-            state.census.purged_before = self._record.purged_here
+            state.census.purged_before = self._proof_record.purged_here
         self._store.census = state.census
         return "" if self._has_cleared(request.after) else _REMOVING_ELEMENTS
 
@@ -271,26 +312,25 @@ class ProofParticipant:
             return (await self.endpoint.call(node, request, timeout_ms=TIMEOUT_MS // 3, lane=BULK)).obsolete
 
         try:
-            return (
-                ""
-                if await self._partial.discard_hints(proof, self._members.absent(), ask)
-                else "is still checking its hints"
-            )
+            is_done = await self._partial.discard_hints(proof, self._members.absent(), ask)
         except SadikError as error:
             return f"is waiting: {error}"
+        return "" if is_done else "is still checking its hints"
 
-    def cluster(self) -> bytes:
+    def cluster_digest(self) -> bytes:
         """Return a digest of the layout, members and links, on which a proof's members must agree."""
-        present, group = self._members.present(), self.group()
-        # `present` is all members, up or down. The second list has the absent members, and any linked node
-        # that is no member.
-        names = [*sorted(present), *sorted(present ^ group)]
+        members = self.all_members()
+        # The absent members, and any linked node that is no member.
+        exceptions = members ^ self.group()
+        names = [*sorted(members), *sorted(exceptions)]
         return digest.digest(" ".join([str(self._members.state.layout.mark), *names]).encode())
 
-    def _epoch(self) -> bytes:
-        """Return a token that changes with each restart, each suspension, and each change of the cluster."""
-        self.check()
-        return digest.digest(b"%d %d %b" % (self._members.node_info.actor, self._suspensions, self.cluster()))
+    def _checked_epoch(self) -> bytes:
+        """Suspend purging if that is due, and return the token of the epoch."""
+        self.suspend_if_unsafe()
+        return digest.digest(
+            b"%d %d %b" % (self._members.node_info.actor, self._suspensions, self.cluster_digest())
+        )
 
     def _now_ms(self) -> int:
         return max(0, self._store.clock.wall_ms())

@@ -31,8 +31,8 @@ from sadik.members.copies import Copies, is_within
 from sadik.node.background import read_cached
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data import pages
+from sadik.node.data.dot_source import draw_actor
 from sadik.node.data.items import Item
-from sadik.node.data.records import draw_actor
 from sadik.node.data.store import Store
 from sadik.node.ranges import digest_range
 from sadik.node.repair.anti_entropy import messages as messages

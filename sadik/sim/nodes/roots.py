@@ -28,7 +28,7 @@ def merkle_roots(node: FullNode) -> tuple[Root, ...]:
     kept, fresh = node.trees, built_trees(node.engine, node.buckets, node.trees.partition_bits)
     partitions = np.arange(kept.partitions, dtype=np.uint32).tobytes()
     roots: list[Root] = []
-    for n in kept.counts if kept.are_built else ():
+    for n in kept.replica_counts if kept.are_built else ():
         maintained, rebuilt = kept.roots(n, partitions), fresh.roots(n, partitions)
         for partition in range(kept.partitions):
             at = slice(_ROOT_BYTES * partition, _ROOT_BYTES * partition + 8)

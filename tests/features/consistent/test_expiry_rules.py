@@ -8,7 +8,7 @@ from sadik.errors import LimitReached
 from sadik.features.consistent import expiry
 from sadik.features.consistent.entries import check_entry
 from sadik.kernels import packets, typed, versions
-from sadik.node.data.records import DotSource
+from sadik.node.data.dot_source import DotSource
 from tests.node.garbage_collection.crafted import NOW, Replica, delete, head, set_of, string, total
 
 

@@ -160,4 +160,4 @@ async def test_a_staged_copy_raises_the_stored_bound_of_timestamps():
         await steps(replicas, "STAGE")
         replicas[0].write([b"k"])
         await replicas[0].ask(Action.CATCH_UP)
-        assert replicas[1].store.bound.stamp > versions.timestamp_max(replicas[0].entry(b"k").value)
+        assert replicas[1].store.bound.ceiling > versions.timestamp_max(replicas[0].entry(b"k").value)

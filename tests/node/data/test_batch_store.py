@@ -107,6 +107,6 @@ def test_each_bucket_of_a_batch_counts_in_the_trees_of_its_own_n() -> None:
     other = [(digest.digest(name), name, one) for name, (_, _, one) in zip(names, sent, strict=True)]
     here.merge_items([sent[0], *other, *sent[1:]])
     built = build_trees(Trees(2), here.engine, here.buckets)
-    assert built.counts == here.trees.counts == [2, 3]
+    assert built.replica_counts == here.trees.replica_counts == [2, 3]
     for n, partition in product((2, 3), range(4)):
         assert here.trees.sums(n, partition) == built.sums(n, partition)

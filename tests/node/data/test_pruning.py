@@ -14,8 +14,9 @@ from sadik.errors import WrongType
 from sadik.features.collections.pruning import prune_element, reopen
 from sadik.kernels import typed, versions
 from sadik.kernels.reference import typed as reference_typed
+from sadik.node.data.dot_source import DotSource
 from sadik.node.data.pruning import expired_head, prune_key
-from sadik.node.data.records import DotSource, Record, RecordOwner
+from sadik.node.data.records import Record, RecordOwner
 from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 
 DAY = 86_400_000

@@ -32,8 +32,8 @@ def left_by(prune, *values, flushed_at=0, now_ms=NOON + 5, horizon=0):
 @pytest.mark.parametrize(
     ("prune", "value", "left", "last_horizon"),
     [
-        (pruning.collect, TOMBSTONE, TOMBSTONE, STAMP),
-        (pruning.collect, EXPIRING, pruning.expired_string(EXPIRING), STAMP),
+        (pruning.prune_string, TOMBSTONE, TOMBSTONE, STAMP),
+        (pruning.prune_string, EXPIRING, pruning.expired_string(EXPIRING), STAMP),
         (pruning.prune_key, TOMBSTONE, TOMBSTONE, STAMP),
         (pruning.prune_key, HEAD, ENDED_HEAD, NOON + 5 << 16),
     ],

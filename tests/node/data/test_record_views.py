@@ -9,7 +9,7 @@ from sadik.kernels import typed, versions
 from sadik.node.coordinator import writes
 from sadik.node.data import field_heads
 from sadik.node.data.amounts import UNIT
-from sadik.node.data.records import STRONG_ACTOR
+from sadik.node.data.dot_source import STRONG_ACTOR
 from tests.clocks import NOON, HandClock
 from tests.node.cluster import FaultyMemory
 from tests.node.store import BUCKET, add, put, record_of, store_of
@@ -83,7 +83,7 @@ def test_a_hash_whose_fields_have_expired_begins_again_without_its_expiry(store)
     for expires_at_ms in (NOON + 9, NOON + 5):
         field = change(store, [b"hash", FIELD], "expire_field", expires_at_ms, 0)
         assert (field.element, field.payload, field.expires_at_ms) == (FIELD, b"1", expires_at_ms)
-        assert [*map(field_heads.first_timestamp, versions.decode(field.stored)[1])] == [written]
+        assert [*map(field_heads.began_at, versions.decode(field.stored)[1])] == [written]
     marked = change(store, [b"hash"], "expect_field_expiry").stored
     assert change(store, [b"hash"], "expect_field_expiry").stored == marked
     assert change(store, [b"hash"], "open", typed.HASH).expires_at_ms == END_MS

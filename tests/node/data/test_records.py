@@ -8,9 +8,10 @@ import pytest
 
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
 from sadik.kernels import typed, versions
-from sadik.node.data import records
+from sadik.node.data import counters, records
 from sadik.node.data.amounts import UNIT
-from sadik.node.data.records import Record, draw_actor, require_values
+from sadik.node.data.dot_source import draw_actor
+from sadik.node.data.records import Record, require_values
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import NOON, HandClock
 from tests.node.store import BUCKET, add, put, record_of, store_of
@@ -96,7 +97,7 @@ def test_counter_adds_up_beside_the_plain_value(record: Record) -> None:
 
 def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, monkeypatch) -> None:
     """Each run of a node has a total of its own; they must not fill a record without limit."""
-    monkeypatch.setattr(records, "SERIES_MAX", 2)
+    monkeypatch.setattr(counters, "SERIES_MAX", 2)
     monkeypatch.setattr(records, "_FEW_TOTALS_BYTES", 0)
     for seed in (1, 2):
         record.dot_source.actor = draw_actor(SeededEntropy(seed))

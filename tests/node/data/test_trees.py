@@ -205,7 +205,7 @@ def test_keys_of_another_n_have_trees_of_their_own() -> None:
     store.write(b"two", 1, 5)
     assert store.roots()[0] != blank[0]
     assert store.roots()[1] == blank[1]
-    assert store.trees.counts == [2, 3]
+    assert store.trees.replica_counts == [2, 3]
 
 
 def test_n_that_appears_while_trees_are_built_stands_where_they_stand() -> None:

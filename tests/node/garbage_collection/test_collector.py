@@ -15,7 +15,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector as collection
-from sadik.node.garbage_collection.collector import GRACE_MS, Collector, collect
+from sadik.node.garbage_collection.collector import GRACE_MS, Collector, prune_string
 from sadik.node.purging.horizon import Horizon
 from tests.clocks import NOON, HandClock
 from tests.node.store import (
@@ -313,7 +313,7 @@ def test_readers_see_no_difference(
     )
     stored = versions.encode(entries, ordered)
     flushed_at = timestamp_at(NOON + floor_offset)
-    left = collect(
+    left = prune_string(
         stored,
         entries,
         ordered,
@@ -367,7 +367,7 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
 
 
 def look(horizon: Horizon, minute: int, *, waiting: bool = False) -> int:
-    return horizon.advance([True, True], NOON + minute * 60_000, waiting=waiting)
+    return horizon.advance([True, True], NOON + minute * 60_000, has_waiting_hints=waiting)
 
 
 def test_a_hint_now_and_then_does_not_keep_deletes_for_ever() -> None:

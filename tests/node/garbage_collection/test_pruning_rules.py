@@ -159,7 +159,7 @@ def test_an_element_loses_what_is_hidden_or_purgeable(values, left):
     ],
 )
 def test_a_string_keeps_what_is_live_or_may_hide_another_value(values, lww, left):
-    stored = pruned(pruning.collect, values, 10, 20, lww=lww)
+    stored = pruned(pruning.prune_string, values, 10, 20, lww=lww)
     assert (values_of(stored) if stored else None) == (values if left == "all" else left)
 
 

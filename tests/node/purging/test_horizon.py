@@ -31,6 +31,6 @@ def test_the_horizon_waits_for_repairs(interval_ms, events, advances):
     for step, event in enumerate(events):
         now_ms, rounds = NOON + step * STEP_MS, events[: step + 1].count("r")
         if event != "p":
-            horizon.advance([True, event != "d"], now_ms, rounds, waiting=event == "h")
+            horizon.advance([True, event != "d"], now_ms, rounds, has_waiting_hints=event == "h")
         found += "+" if horizon.timestamp == timestamp_at(now_ms - AGE_MS) else "-"
     assert found == advances

@@ -32,7 +32,12 @@ class Members:
         }
         self.leader = ProofLeader(
             self,
-            SimpleNamespace(endpoint=self, group=lambda: {*self.states}, cluster=lambda: b"c"),
+            SimpleNamespace(
+                endpoint=self,
+                group=lambda: {*self.states},
+                all_members=self.present,
+                cluster_digest=lambda: b"c",
+            ),
             MARGIN_MS,
         )
 

@@ -8,7 +8,7 @@ from sadik.commands.handlers.streams.entry_ids cimport first_rank, id_text, id_t
 from sadik.commands.handlers.streams.entry_ids cimport last_id_of, last_name_of, next_name, parse_id
 from sadik.commands.handlers.streams.stream_series cimport link
 from sadik.kernels.native cimport resp, typed
-from sadik.node.data.records cimport DotSource
+from sadik.node.data.dot_source cimport DotSource
 
 
 cdef int _STREAM

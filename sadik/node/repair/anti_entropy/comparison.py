@@ -170,7 +170,7 @@ class MerkleComparison:
         except InvalidRequest as error:
             raise ProtocolError(f"the peer sent an invalid replication factor: {error}") from error
         # Use the lists of both nodes, because a node that has lost its data has no trees.
-        factors = {*self._trees.counts, *begun.replication_factors} if only is None else {only}
+        factors = {*self._trees.replica_counts, *begun.replication_factors} if only is None else {only}
         for n in sorted(factors, key=in_order):
             await self._compare(n)
         if self._trees.rebuilds != rebuilds:

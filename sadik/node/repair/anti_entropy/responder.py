@@ -64,7 +64,7 @@ class ExchangeResponder:
             return messages.Begun(_OTHER_LAYOUT, [])
         if request.buckets != own.buckets:
             return messages.Begun(messages.BUCKETS_DIFFER, [])
-        return messages.Begun(refusal="", replication_factors=self._trees.counts)
+        return messages.Begun(refusal="", replication_factors=self._trees.replica_counts)
 
     def _compare_roots(self, request: messages.Roots) -> messages.Flags:
         """Compare the peer's roots with the local ones, and list the partitions with unreadable records."""

@@ -12,7 +12,7 @@ from sadik.features.keyspace.flushing import highest_timestamps
 from sadik.ids import timestamp_at
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
-from sadik.node.data.timestamps import TimestampBound
+from sadik.node.data.timestamp_bound import TimestampBound
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage import LogEngine, MemoryEngine
 from tests.clocks import NOON, HandClock
