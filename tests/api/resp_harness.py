@@ -100,7 +100,7 @@ class Harness:
 
 def values_of(sadik: Harness, key: bytes) -> list[versions.Value]:
     """Every value stored for a key, tombstones among them."""
-    return versions.decode(sadik.record(key).stored)[1]
+    return versions.decode(sadik.record(key).encoded)[1]
 
 
 def encode_words(words: Sequence[bytes | str | int]) -> list[bytes]:

@@ -201,7 +201,7 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
     def stale(handler: Handler, call: Call) -> Any:
         (record,) = call.records
         call.job.answers = call.job.answers or {}
-        before = call.job.answers.setdefault(record.digest, record.base)
+        before = call.job.answers.setdefault(record.digest, record.in_engine)
         if record.readable and before and not record.changed and record.exists:
             own = versions.newest(before, record.flushed_at, record.now_ms)
             record._view = record.view._replace(value=own or record.view.value)

@@ -34,8 +34,8 @@ def an_expiry_ends_only_older_stamps() -> Iterator[None]:
     def backdating(handler: Any, call: Any) -> Any:
         reply, record = handler(call), call.record
         if record.changed:
-            record.stored = _with_heads_before_their_expiry(record.stored)
-            record.restore(record.stored)
+            record.encoded = _with_heads_before_their_expiry(record.encoded)
+            record.restore(record.encoded)
         return reply
 
     with wrapped_handlers("expire pexpire expireat pexpireat", backdating):

@@ -108,7 +108,7 @@ def a_delete_is_acknowledged_too_early() -> Iterator[None]:
     commit = Updates.commit
 
     def early(self: Updates, records: Any, options: RequestOptions, *rest: Any) -> Any:
-        if all(versions.is_dead(record.stored) for record in records):
+        if all(versions.is_dead(record.encoded) for record in records):
             options = replace(options or RequestOptions(), w=1)
         return commit(self, records, options, *rest)
 

@@ -73,7 +73,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
         if call.transaction.store.observer.get(record.digest) is not None:
-            record.now_ms, record._has_glance = stamp_ms(versions.timestamp_max(record.stored)), False
+            record.now_ms, record._has_glance = stamp_ms(versions.timestamp_max(record.encoded)), False
         return handler(call)
 
     with wrapped_handlers("hgetall hlen scard smembers zcard zrange", timeless):
@@ -149,9 +149,9 @@ def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
         # The run that follows a refusal would take the elements out again.
         left = transaction.copies.leader_metadata.setdefault(b"", [])
         for record in transaction.changes():
-            elements = record.owner.collection if record.owner and not record.first else None
+            elements = record.parent.collection if record.parent and not record.initial else None
             if elements and elements.is_shared and elements.visible and record not in elements.unapplied:
-                left.append((elements.visible, record.digest, record.name, record.stored))
+                left.append((elements.visible, record.digest, record.name, record.encoded))
         for members, *element in left:
             members.put(*element)
         return commit(self, transaction, *rest)

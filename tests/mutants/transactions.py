@@ -66,7 +66,7 @@ def a_transaction_is_not_validated() -> Iterator[None]:
     ) -> None:
         def answered(is_same: bool) -> None:
             for record in transaction.unconfirmed_records:
-                record.base = transaction.store.sets([record.digest])[0] or b""
+                record.in_engine = transaction.store.sets([record.digest])[0] or b""
             done(is_same)
 
         ask(self, transaction, options, deadline_ns, answered, is_update)

@@ -220,12 +220,12 @@ def _count_lookup(transaction: Transaction, record: Record) -> None:
 
 
 def _open_other_keys(call: Call, subject: Job) -> None:
-    transaction, size = call.transaction, len(call.record.stored)
+    transaction, size = call.transaction, len(call.record.encoded)
     call.others = []
     for at in range(1, len(subject.keys)):
         record = transaction.key(subject.keys[at])
         call.others.append(record)
-        size += len(record.stored)
+        size += len(record.encoded)
         # One MGET can name the same megabyte a thousand times.
         if size > transaction.read_bytes_max:
             raise transaction.store.read_limit_error()
@@ -241,7 +241,7 @@ def _open_elements(call: Call, subject: Job) -> None:
             raise long_element_error()
         record = call.transaction.element(key_record, kind, name)
         call.elements.append(record)
-        size += len(record.stored)
+        size += len(record.encoded)
         if len(call.elements) > 1 and size > call.transaction.read_bytes_max:
             raise call.transaction.store.read_limit_error()
 

@@ -43,8 +43,10 @@ def check_footprint(
     read, written = 0, []
     for key_record in set(transaction.used[used_first:]):
         elements = () if key_record.collection is None else key_record.collection.records
-        read += len(key_record.first) + sum(len(element.first) for element in elements if not element.changed)
-        written += [len(record.stored) for record in (key_record, *elements) if record.changed]
+        read += len(key_record.initial) + sum(
+            len(element.initial) for element in elements if not element.changed
+        )
+        written += [len(record.encoded) for record in (key_record, *elements) if record.changed]
     if read > read_max:
         raise Unread(transaction.store.read_limit_error(read_max))
     if is_one_entry:

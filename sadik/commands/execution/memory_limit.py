@@ -25,4 +25,4 @@ def _grows(job: Job, changed: Sequence[Record]) -> bool:
     if any(command.grows and not command.is_script for command in commands):
         return True
     has_script = any(command.is_script for command in commands)
-    return has_script and any(adds_data(record.name, record.base, record.stored) for record in changed)
+    return has_script and any(adds_data(record.name, record.in_engine, record.encoded) for record in changed)

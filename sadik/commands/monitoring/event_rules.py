@@ -183,7 +183,7 @@ def _text(effect: CommandEffect) -> bytes | None:
 
 def _field_expiries(effect: CommandEffect) -> Iterable[KeyEvent]:
     """The event of a command that has changed the expiry of hash fields, possibly to a past time."""
-    if not (fields := [record for record in effect.records if record.owner is not None]):
+    if not (fields := [record for record in effect.records if record.parent is not None]):
         return ()
     if not fields[0].exists:
         return _removals("hdel", effect)

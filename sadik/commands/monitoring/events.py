@@ -128,6 +128,6 @@ def report_noloop_writes(
     written: dict[int, list[Item]] = {}
     for record, client in authors.items():
         if client:
-            written.setdefault(client, []).append((record.digest, record.name, record.stored))
+            written.setdefault(client, []).append((record.digest, record.name, record.encoded))
     for client, items in written.items():
         notices.report(transaction.bucket.name, items, client)

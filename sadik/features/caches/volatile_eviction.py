@@ -100,7 +100,7 @@ def _evictable(
             if replication.route(bucket, key, ONE_NODE, DEFAULT, is_forwarded=False) is not None:
                 continue
             record = transaction.key(key)
-            if not (record.stored and is_volatile(record.stored, record.flushed_at, record.now_ms)):
+            if not (record.encoded and is_volatile(record.encoded, record.flushed_at, record.now_ms)):
                 continue
             # The elements of a key without a value may have arrived before the collection's head record.
             # Leave them to garbage collection.
@@ -121,5 +121,5 @@ def _delete(record: Record, now: int) -> Item:
     return (
         record.digest,
         record.name,
-        tombstone_of(record.stored, timestamp_min, record.flushed_at, record.now_ms),
+        tombstone_of(record.encoded, timestamp_min, record.flushed_at, record.now_ms),
     )

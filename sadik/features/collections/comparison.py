@@ -222,9 +222,9 @@ class CollectionComparer:
             if need <= 0:
                 done(reference, UNCHANGED)
                 continue
-            # The request needs ``record_print``. ``base`` is the key's version set in the engine.
-            if key_record.base and not cached.collection.record_print:
-                cached.collection.record = key_record.base
+            # The request needs ``record_print``. ``in_engine`` is the key's version set.
+            if key_record.in_engine and not cached.collection.record_print:
+                cached.collection.record = key_record.in_engine
             comparison = CollectionComparison(reference, cached, others, need, done, fail)
             for node in others:
                 asked = by_node.get(node)

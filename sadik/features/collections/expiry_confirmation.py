@@ -64,7 +64,7 @@ class ExpiryConfirmer:
         for (_, live), group in groups.items():
             # The records only name the keys, and the read loads their version sets itself.
             self._batches.updates.read(
-                [self._store.record_of(key, b"", base=b"") for key in group],
+                [self._store.record_of(key, b"", in_engine=b"") for key in group],
                 RequestOptions(r=live, pr=live),
                 deadline_ns,
                 partial(self._on_read, group, done),

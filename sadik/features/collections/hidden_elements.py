@@ -255,7 +255,7 @@ class CollectionSweeper(TombstoneSweeper):
         """Note the recent use of long-lived collections whose element tombstones are being removed."""
         # The purged tombstones lie below ``proven``, so it bounds the time of their deletes. A young head
         # shows the recent use by itself, and needs no entry in the bounded table.
-        proven = self._store.proven_max
+        proven = self._store.proven_outside_census
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
             for key in self._store.engine.entries(digest_in(bucket, key_name_of(name))):
                 if versions.timestamp_max(key.value or b"") < proven - timestamp_at(_LONG_LIVED_MS):

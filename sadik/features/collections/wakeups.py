@@ -45,7 +45,7 @@ from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.key_routing import Routing
-from sadik.node.data.items import BucketName, CollectionKind, HashedKey, token_of
+from sadik.node.data.items import BucketName, CollectionKind, HashedKey, half_of
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 
@@ -225,7 +225,7 @@ class Watches(Feature):
         bucket = self._store.buckets.get(name)
         for token, watches in list(self._watchers.items()):
             for watched in [watched for watched in watches if watched.bucket == name]:
-                if token != token_of(HashedKey.of(bucket, watched.key).digest):
+                if token != half_of(HashedKey.of(bucket, watched.key).digest):
                     for node in list(watches[watched]):
                         self._drop(token, watched, node)
         if not bucket.is_paused:
@@ -265,12 +265,12 @@ class Watches(Feature):
     def is_awaited(self, digest: bytes) -> bool:
         """Return True if clients wait for the elements of a key."""
         return bool(self._watchers or self._woken) and (
-            token_of(digest) in self._watchers or token_of(digest) in self._woken
+            half_of(digest) in self._watchers or half_of(digest) in self._woken
         )
 
     async def until_served(self, digest: bytes) -> None:
         """Return once the clients that wait for a key have tried their pops."""
-        token = token_of(digest)
+        token = half_of(digest)
         if token not in self._deferred_pops:
             self._deferred_pops[token] = asyncio.get_running_loop().create_future()
         self._check_soon([token])
@@ -298,7 +298,7 @@ class Watches(Feature):
     def _register(self, node: NodeId, watched: Watched, since_ms: int) -> None:
         """Handle a node's WATCH, which also ends its priority."""
         hashed_key = HashedKey.of(self._store.buckets.get(watched.bucket), watched.key)
-        token, view = token_of(hashed_key.digest), self._batches.view
+        token, view = half_of(hashed_key.digest), self._batches.view
         targets = view.targets(hashed_key.bucket.properties.n, watched.bucket)
         self._end_priority(token, watched, node)
         if since_ms == _CANCEL:
@@ -325,7 +325,7 @@ class Watches(Feature):
             self._store.changes.unlisten(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
-        if (token := token_of(digest)) not in self._changed:
+        if (token := half_of(digest)) not in self._changed:
             self._check_soon([token])
 
     def _check_soon(self, tokens: Sequence[int]) -> None:

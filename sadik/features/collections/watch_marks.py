@@ -17,7 +17,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data import amounts
 from sadik.node.data.change_feed import ChangeFeed
-from sadik.node.data.items import key_bytes, token_of
+from sadik.node.data.items import half_of, key_bytes
 
 MARKS_MAX: Final = 65_536
 """The most marks that a node keeps. It evicts the oldest first, and that mark's EXEC then fails."""
@@ -51,7 +51,7 @@ class WatchMarks:
                 the term of a strongly consistent partition. Another object gives a new mark, even if it is
                 equal.
         """
-        token = token_of(digest)
+        token = half_of(digest)
         if token in self._marks:
             mark, issued_in = self._marks.pop(token)
             if issued_in is not period:
@@ -72,7 +72,7 @@ class WatchMarks:
 
     def forget(self, digest: bytes) -> None:
         """Invalidate a key's mark, because the key or one of its elements has changed."""
-        if self._marks.pop(token := token_of(digest), None):
+        if self._marks.pop(token := half_of(digest), None):
             self._feed.unlisten(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:

@@ -47,9 +47,9 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
         if removed:
             term.write(batch=None, packet=b"", removed=removed)
         return
-    check_entry([len(record.stored) + len(record.name) for record in records])
+    check_entry([len(record.encoded) + len(record.name) for record in records])
     batch = term.hard_state.store.batch_of(records)
-    timestamp = max([versions.timestamp_max(record.stored) for record in records])
+    timestamp = max([versions.timestamp_max(record.encoded) for record in records])
     term.write(batch, packet_of(batch), removed, timestamp=timestamp)
     for record in records:
-        record.base, record.changed = record.stored, False
+        record.in_engine, record.changed = record.encoded, False

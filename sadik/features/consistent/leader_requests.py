@@ -197,8 +197,8 @@ class LeaderRequests:
                 record.dot_source = term or READ_ONLY_COPY
                 if not record.readable:
                     self.mark_unverified(term, record.bucket, record.digest)
-                elif term and expiry.has_expired(term, record.name, record.stored, now_ms):
-                    expired.append((record.digest, record.name, record.stored))
+                elif term and expiry.has_expired(term, record.name, record.encoded, now_ms):
+                    expired.append((record.digest, record.name, record.encoded))
             if term is None or not expired:
                 return records
             expiry.delete(term, expired)
@@ -375,7 +375,9 @@ class LeaderRequests:
             if record.kind == typed.HASH and not exists:
                 # Loading the hash removes its expired fields, which the next leader might show again.
                 await self._try_to_load(term, record)
-        return LeaderReply(now_ms, [(record.digest, record.name, record.stored) for record in records], exist)
+        return LeaderReply(
+            now_ms, [(record.digest, record.name, record.encoded) for record in records], exist
+        )
 
     async def _read_mark(self, term: Term, request: Mark) -> LeaderReply:
         # The read deletes an already expired key now, so that this does not count as a change later.

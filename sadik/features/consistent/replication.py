@@ -185,11 +185,11 @@ class StrongReplication(Feature):
         - It is ``READ_ONLY_COPY``, and ``is_foreign`` is set: the record is a copy from the leader.
         - It is ``READ_ONLY_COPY`` without ``is_foreign``: the local record serves a stale read (R=1).
 
-        An element follows the record of its key (``owner``). A record that an earlier run has fetched stays a
-        copy, even if this node has become its leader since.
+        An element follows the record of its key (``parent``). A record that an earlier run has fetched stays
+        a copy, even if this node has become its leader since.
         """
-        if record.owner is not None:
-            record.dot_source, record.is_foreign = record.owner.dot_source, record.owner.is_foreign
+        if record.parent is not None:
+            record.dot_source, record.is_foreign = record.parent.dot_source, record.parent.is_foreign
         else:
             partition = strong_bucket.hard_state.partition_of(record.digest)
             route = strong_bucket.routes()[partition]
@@ -207,12 +207,12 @@ class StrongReplication(Feature):
         term = _term_of(record)
         if not record.readable:
             self._leader_requests.mark_unverified(term, record.bucket, record.digest)
-        elif term and expiry.has_expired(term, record.name, record.stored, record.now_ms):
+        elif term and expiry.has_expired(term, record.name, record.encoded, record.now_ms):
             # Delete the key through the term before a command sees it as missing. If it were only hidden, a
             # next leader with a slower clock would show it again.
-            expiry.delete(term, [(record.digest, record.name, record.stored)])
-            record.base = self._store.engine.get(record.digest) or b""
-            record.begin_with(record.base)
+            expiry.delete(term, [(record.digest, record.name, record.encoded)])
+            record.in_engine = self._store.engine.get(record.digest) or b""
+            record.begin_with(record.in_engine)
 
     def watch_mark(self, record: Record) -> str:
         """Return the WATCH token of a key. Only a leader has marks, so a copy gives a constant."""
@@ -253,7 +253,7 @@ class StrongReplication(Feature):
         for record in transaction.unconfirmed_records:
             # Fetch an element together with its key's record, so that both are from the same state.
             wanted = by_partition.setdefault(hard_state.partition_of(record.digest), {})
-            wanted[record.owner or record] = wanted[record] = None
+            wanted[record.parent or record] = wanted[record] = None
         copies = transaction.copies
 
         async def ask_all() -> None:
@@ -458,8 +458,8 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
     record.begin_with(copies.sets.get(record.digest, b""))
     # Expiry is judged by the leader's clock. The leader also says whether a collection has any element,
     # because this node may have none of them.
-    if record.owner is not None:
-        record.now_ms = record.owner.now_ms
+    if record.parent is not None:
+        record.now_ms = record.parent.now_ms
     elif metadata := copies.leader_metadata.get(record.digest):
         record.now_ms, exists = metadata
         transaction.accept_report(record, exists)

@@ -164,8 +164,8 @@ def _continues_collection(record: Record, piece: Piece) -> bool:
     """Return True if the key holds the collection of a piece, and earlier pieces have left it unfinished."""
     return (
         bool(record.kind)
-        and _is_unfinished(record.stored)
-        and _creation(record.stored) == _creation(piece.key_set)
+        and _is_unfinished(record.encoded)
+        and _creation(record.encoded) == _creation(piece.key_set)
     )
 
 
@@ -182,13 +182,13 @@ def _missing_records(term: Term, record: Record, piece: Piece) -> list[Item]:
     # includes an unreadable one (None), which is repaired from another replica like any unreadable record.
     items = [item for item, stored in zip(piece.elements, local_sets, strict=True) if stored == b""]
     if not _is_unfinished(piece.key_set):
-        items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
+        items.append((record.digest, record.name, marked(record.encoded, is_unfinished=False)))
     return items
 
 
 def _differs(term: Term, record: Record, piece: Piece) -> bool:
     """Return True if the leader stores another version set for a piece's key, or for one of its elements."""
-    if record.stored != piece.key_set:
+    if record.encoded != piece.key_set:
         return True
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
     return local_sets != [stored for _, _, stored in piece.elements]
@@ -209,7 +209,7 @@ def _remove_hidden_records(term: Term, record: Record, piece: Piece) -> bool:
         # Another key may share this digest range, so check the names. An unreadable record may have none.
         gone = [found.digest for found in page if found.value is None or found.name.startswith(record.name)]
         after = page[-1].digest
-    if not gone and not record.stored:
+    if not gone and not record.encoded:
         return False
     term.write(batch=None, packet=b"", removed=gone or [record.digest])
     return True

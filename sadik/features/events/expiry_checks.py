@@ -107,6 +107,6 @@ def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
         record = transaction.key(expired.key)
         if expired.field is not None:
             record = transaction.element(record, typed.HASH, expired.field)
-        return versions.timestamp_max(record.stored) <= expired.timestamp and not has_value(record.view)
+        return versions.timestamp_max(record.encoded) <= expired.timestamp and not has_value(record.view)
     except (Unread, SadikError):
         return None

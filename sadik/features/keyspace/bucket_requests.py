@@ -171,10 +171,10 @@ class BucketRequests:
         (record,) = self._store.records([address]).values()
         if not record.readable:
             return ExplainReply("error", [], 0, 0)
-        if record.stored:
+        if record.encoded:
             # `kind` is set for a collection, which counts as one value.
             count = int(record.exists) if record.kind else len(record.siblings())
-            return ExplainReply("stored", record.context(), count, len(record.stored), _type_name(record))
+            return ExplainReply("stored", record.context(), count, len(record.encoded), _type_name(record))
         (hinted,) = self._hints.sets_for([record.digest])
         if hinted:
             siblings = versions.siblings(hinted, record.flushed_at, self._store.clock.wall_ms())

@@ -46,7 +46,7 @@ def version_of(record: Record) -> bytes:
     if value is None:
         return b""
     return digest.digest(
-        versions.timestamp_max(record.stored).to_bytes(8, "big") + digest.digest(value.payload)
+        versions.timestamp_max(record.encoded).to_bytes(8, "big") + digest.digest(value.payload)
     )
 
 

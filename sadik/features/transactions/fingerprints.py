@@ -5,9 +5,9 @@ has begun, so their fingerprints are as good as its response to a read request. 
 no other response if its own copies match. ``quorum.py`` calls ``fingerprints_of`` on the sender, and
 ``confirm`` on the coordinator.
 
-A ``Record`` has three version sets. ``base`` is what this node's engine held. ``first`` adds the sets that
-other nodes have sent, and this node's hints. ``stored`` adds the transaction's changes. An element's
-``owner`` is the record of its key.
+A ``Record`` has three version sets. ``in_engine`` is what this node's engine held. ``initial`` adds the sets
+that other nodes have sent, and this node's hints. ``encoded`` adds the transaction's changes. An element's
+``parent`` is the record of its key.
 
 This module is compiled (``fingerprints.pxd``).
 """
@@ -131,9 +131,9 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerp
 
 def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
     """Return True for an element of a key that a quorum has no record of. Such an element cannot exist."""
-    key_record = record.owner
-    # Test ``first``, so that a version which an earlier run has fetched also counts against the shortcut.
-    if key_record is None or key_record.first or record.first or not record.readable:
+    key_record = record.parent
+    # Test ``initial``, so that a version which an earlier run has fetched also counts against the shortcut.
+    if key_record is None or key_record.initial or record.initial or not record.readable:
         return False
     return _has_same(key_record, replicas, sent)
 
@@ -143,5 +143,5 @@ def _has_same(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -
     remote = sent.by_digest.get(record.digest)
     if remote is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
         return False
-    # Compare ``base``, because the quorum consists of the two nodes' own replicas.
-    return remote.record_fingerprint == versions.fingerprint(record.digest, record.base)
+    # Compare ``in_engine``, because the quorum consists of the two nodes' own replicas.
+    return remote.record_fingerprint == versions.fingerprint(record.digest, record.in_engine)

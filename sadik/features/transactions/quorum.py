@@ -178,8 +178,8 @@ class QuorumReplication:
 
         That merges this node's hints into the record, and gives its writes the dots of the fallback's actor.
         """
-        if record.owner is not None:
-            record.is_foreign = record.owner.is_foreign
+        if record.parent is not None:
+            record.is_foreign = record.parent.is_foreign
         else:
             view, bucket = self._batches.view, transaction.bucket
             primaries = view.targets(bucket.properties.n, bucket.name).primaries
@@ -331,7 +331,7 @@ class QuorumReplication:
             if i in newer_sets:
                 merged = versions.merge(copies.sets.get(record.digest, b""), newer_sets[i])
                 copies.sets[record.digest] = merged
-                if merged and merged != record.base and record.readable and not record.is_foreign:
+                if merged and merged != record.in_engine and record.readable and not record.is_foreign:
                     repairs.append((record.digest, record.name, merged))
         if repairs:
             # Storing the newer sets also updates cached collections, WATCH marks and blocked clients.

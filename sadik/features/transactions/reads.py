@@ -7,11 +7,11 @@ that brings anything newer, the run is discarded. So a run may treat listed data
 ``Record.is_current`` means "confirmed, listed, or in no need of confirmation". ``Unread`` is raised for data
 whose quorum read has failed.
 
-A ``Record`` has three version sets. ``base`` is what the engine held, ``first`` adds what other nodes have
-sent, and ``stored`` adds the transaction's changes. A record is *foreign* if this node is not one of its
-primaries. It then has hints at most, and no cached collection.
+A ``Record`` has three version sets. ``in_engine`` is what the engine held, ``initial`` adds what other nodes
+have sent, and ``encoded`` adds the transaction's changes. A record is *foreign* if this node is not one of
+its primaries. It then has hints at most, and no cached collection.
 
-A collection has one record for its key (``key_record``), and one per element, whose ``owner`` is the former.
+A collection has one record for its key (``key_record``), and one per element, whose ``parent`` is the former.
 Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
 elements up to that timestamp. ``key_record.collection`` is a ``UsedElements``, in one of these states:
 
@@ -226,7 +226,7 @@ class TransactionReads(WriteTimestamps):
             self.now_ms,
             self,
         )
-        record.owner, record.element_kind, record.journal = key_record, kind, self
+        record.parent, record.element_kind, record.container = key_record, kind, self
         record.is_current = not self.needs_quorum or record_digest in self.copies.confirmed_records
         self._records.append(record)
         self.size += len(stored)
@@ -241,7 +241,7 @@ class TransactionReads(WriteTimestamps):
         self._check_failed(record.digest)
         record.is_current = True
         self.unconfirmed_records.append(record)
-        if not record.stored:
+        if not record.encoded:
             self.missing_locally += 1
 
     def _check_failed(self, target: bytes | CollectionRef) -> None:
@@ -253,7 +253,7 @@ class TransactionReads(WriteTimestamps):
             raise Unread(failure)
 
     def resolved(self, record: Record) -> bytes | None:
-        """The result of the bucket's resolver (``RecordOwner``)."""
+        """The result of the bucket's resolver (``RecordContainer``)."""
         return self.store.buckets.resolvers.resolve(self.bucket, record.siblings)
 
     # Whole collections.
@@ -299,7 +299,7 @@ class TransactionReads(WriteTimestamps):
             elements.is_shared = False
         if elements.unapplied:
             for record in elements.unapplied:
-                is_applied = collection.put(record.digest, record.name, record.stored)
+                is_applied = collection.put(record.digest, record.name, record.encoded)
                 if is_applied and elements.is_shared:
                     self._applied_to_cache[record] = collection
             elements.unapplied.clear()
@@ -318,7 +318,7 @@ class TransactionReads(WriteTimestamps):
         first_kind, cleared_at = kind, key_record.cleared_at
         if key_record.changed:
             first_kind, _, cleared_at, _, _, _, _ = typed.glance(
-                key_record.first, key_record.flushed_at, key_record.now_ms, element=False
+                key_record.initial, key_record.flushed_at, key_record.now_ms, element=False
             )
         if elements.is_ended or first_kind != kind:
             return None

@@ -17,13 +17,13 @@ Each job has a class, and each class extends the one above it, so that a run all
     TransactionReads  reads.py              opens records and collections, and lists them for stage 3
     Transaction       this file             logs changes for undo, holds guards, validates and commits
 
-A collection has one record for its key (``key_record``), and one per element, whose ``owner`` is the former.
+A collection has one record for its key (``key_record``), and one per element, whose ``parent`` is the former.
 Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
 elements up to that timestamp. ``Record.collection`` is a ``UsedElements``.
 
-A ``Record`` has three version sets. ``base`` is what the engine held, ``first`` adds what other nodes have
-sent, and ``stored`` adds the transaction's changes. A record is *foreign* if this node is not one of its
-primaries. A *guard* is a short lease on a watched key (``features/collections/watch_guards.py``).
+A ``Record`` has three version sets. ``in_engine`` is what the engine held, ``initial`` adds what other nodes
+have sent, and ``encoded`` adds the transaction's changes. A record is *foreign* if this node is not one of
+its primaries. A *guard* is a short lease on a watched key (``features/collections/watch_guards.py``).
 
 This module is compiled (``transaction.pxd``).
 """
@@ -128,11 +128,11 @@ class Transaction(TransactionReads):
         return len(self.log)
 
     def before_change(self, record: Record, ends_key: bool) -> None:
-        """Remember how to undo a change (``RecordOwner``)."""
+        """Remember how to undo a change (``RecordContainer``)."""
         self.log.append(record)
-        self._undo_log.append(record.stored if record.changed else None)
-        if record.owner is not None:
-            elements = record.owner.collection
+        self._undo_log.append(record.encoded if record.changed else None)
+        if record.parent is not None:
+            elements = record.parent.collection
             if elements.visible is not None:
                 elements.note_change(record)
         elif ends_key and record.readable and kind_of(record):
@@ -149,7 +149,7 @@ class Transaction(TransactionReads):
             self.store.buckets.check_bucket_limit(self.bucket.name)
         for at in range(savepoint, len(self.log)):
             record = self.log[at]
-            stored = record.stored
+            stored = record.encoded
             self.size += len(stored)
             if self._limits_siblings or len(stored) > self._set_bytes_max:
                 check_version_set(stored, self._set_bytes_max, self._siblings_max)
@@ -168,7 +168,7 @@ class Transaction(TransactionReads):
         keys: dict[Record, None] = {}
         for at in range(first, stop):
             record = self.log[at]
-            keys[record if record.owner is None else record.owner] = None
+            keys[record if record.parent is None else record.parent] = None
         return keys
 
     def undo(self, savepoint: int, only: Collection[Record] | None = None) -> None:
@@ -179,19 +179,19 @@ class Transaction(TransactionReads):
         remaining = []
         del self.log[savepoint:], self._undo_log[savepoint:]
         for record, earlier in reversed(undone):
-            if only is not None and (record if record.owner is None else record.owner) not in only:
+            if only is not None and (record if record.parent is None else record.parent) not in only:
                 remaining.append((record, earlier))
                 continue
             record.restore(earlier)
-            if record.owner is not None:
-                elements = record.owner.collection
+            if record.parent is not None:
+                elements = record.parent.collection
                 elements.note_change(record)
             elif record.collection is not None:
                 elements = record.collection
                 elements.visible = None
                 # The elements stay ended only if an earlier change, which remains, has hidden them.
                 if elements.is_ended:
-                    first = typed.look(record.first, record.flushed_at, record.now_ms)
+                    first = typed.look(record.initial, record.flushed_at, record.now_ms)
                     elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at
                 # The next read starts from the shared collection again. That still has the changes applied so
                 # far, which may include undone ones.
@@ -224,7 +224,7 @@ class Transaction(TransactionReads):
         # order, so the reruns of SPOP soon choose members that the replicas have already confirmed.
         while self._applied_to_cache:
             record, collection = self._applied_to_cache.popitem()
-            collection.put(record.digest, record.name, record.first)
+            collection.put(record.digest, record.name, record.initial)
         if self.bucket.evicts:
             digests = b"".join([record.digest for record in self._keys.values()])
             is_write = is_merged = False
@@ -256,7 +256,7 @@ class Transaction(TransactionReads):
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False
-            if (current_sets[at] or b"") != record.base:
+            if (current_sets[at] or b"") != record.in_engine:
                 return False
             # A foreign record was read from this node's hints or from a leader, and not from the engine. So
             # its source of dots validates it. Simply failing here would not do: a rerun may open other
@@ -266,7 +266,7 @@ class Transaction(TransactionReads):
             ):
                 return False
             # A value that has expired since the run began has changed without any write.
-            if now_ms != self.now_ms and 0 <= versions.next_expiry(record.first, self.now_ms) <= now_ms:
+            if now_ms != self.now_ms and 0 <= versions.next_expiry(record.initial, self.now_ms) <= now_ms:
                 return False
         return True
 
@@ -301,13 +301,13 @@ class Transaction(TransactionReads):
         for at in range(len(self.log)):
             # A member that was removed and added again looks unchanged in the commit, but must fail WATCH.
             record, earlier = self.log[at], self._undo_log[at]
-            if earlier is not None and record.owner is not None and versions.is_dead(earlier):
+            if earlier is not None and record.parent is not None and versions.is_dead(earlier):
                 self._local.marks.forget(record.digest)
 
     def release(self) -> None:
         """Break the records' reference cycles, so that large copies need not wait for the cycle collector."""
         for record in self._records:
-            record.journal = record.collection = None
+            record.container = record.collection = None
         self._keys, self._elements, self._records, self._guarded = {}, {}, [], {}
         self.unconfirmed_records, self.unconfirmed_collections = [], {}
         self.used, self.log, self._undo_log = [], [], []

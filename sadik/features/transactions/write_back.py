@@ -33,9 +33,9 @@ def records_to_write_back(transaction: Transaction) -> list[Record]:
         record
         for key_record in dict.fromkeys(transaction.used)
         for record in (key_record, *(key_record.collection.records if key_record.collection else ()))
-        if record.stored and not (record.changed or record.is_foreign)
-        if key_record not in written or versions.is_dead(record.stored)
-        if not is_flushed_or_expired(record.stored, record.flushed_at, record.now_ms)
+        if record.encoded and not (record.changed or record.is_foreign)
+        if key_record not in written or versions.is_dead(record.encoded)
+        if not is_flushed_or_expired(record.encoded, record.flushed_at, record.now_ms)
     ]
 
 

@@ -5,14 +5,14 @@ from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport typed, versions
 from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
-from sadik.node.data.records cimport Record, RecordOwner
+from sadik.node.data.records cimport Record, RecordContainer
 from sadik.features.collections.used_elements cimport UsedElements, kind_of
 
 
 cdef int _HASH, _LIST
 
 
-cdef class WriteTimestamps(RecordOwner):
+cdef class WriteTimestamps(RecordContainer):
     cdef readonly BatchStore store
     cdef public Bucket bucket
     cdef public object now_ms

@@ -13,7 +13,7 @@ Each takeover raises two limits of backdating, so that the new coordinator's upd
 the old coordinator (``node/data/fence.py``). No update may lie below ``timestamp_min``, which is a little
 before the takeover. One that would lie at or below ``fence``, the takeover's own timestamp, skips ahead.
 
-An element's ``owner`` is the record of its key. A record ``is_foreign`` if this node is not one of its
+An element's ``parent`` is the record of its key. A record ``is_foreign`` if this node is not one of its
 primaries. It ``is_current`` if other replicas have confirmed it, or will before the commit (``reads.py``).
 
 This module is compiled (``write_timestamps.pxd``).
@@ -27,7 +27,7 @@ from sadik.env.clock import wall_ms
 from sadik.features.collections.used_elements import kind_of
 from sadik.kernels import typed, versions
 from sadik.node.buckets.bucket import Bucket
-from sadik.node.data.records import Record, RecordOwner
+from sadik.node.data.records import Record, RecordContainer
 from sadik.node.data.store import Store
 from sadik.node.data.timestamps import BACKDATING_ROOM
 
@@ -35,7 +35,7 @@ _HASH: Final = typed.HASH
 _LIST: Final = typed.LIST
 
 
-class WriteTimestamps(RecordOwner):
+class WriteTimestamps(RecordContainer):
     """The part of a transaction that issues timestamps. ``Record`` calls it for each write.
 
     ``commands/core/call.py`` sets ``has_read`` and ``is_dependent`` before each command, and
@@ -117,7 +117,7 @@ class WriteTimestamps(RecordOwner):
         # ``known`` of an unreadable record says nothing about the versions that the write must supersede.
         if not self.needs_quorum or not record.readable:
             return fresh
-        if record.owner is None:
+        if record.parent is None:
             return self._timestamp_of_key(record, known, fresh, deletes, may_repeat)
         return self._timestamp_of_element(record, known, fresh, deletes, may_repeat)
 
@@ -134,7 +134,7 @@ class WriteTimestamps(RecordOwner):
         # Elements may be stored without their head, and a delete must hide them too.
         if deletes and self.store.may_have_elements(self.bucket, record.name):
             return fresh
-        if record.cleared_at > known and _has_typed_values(record.stored):
+        if record.cleared_at > known and _has_typed_values(record.encoded):
             # A counter or collection has expired, which hides everything up to the expiry. The write must
             # rank above that time, and not only above the stored dots.
             known = record.cleared_at
@@ -145,8 +145,8 @@ class WriteTimestamps(RecordOwner):
     ) -> int:
         # Only hash fields have a blind write (HSET) that an update of an element must lose to.
         if self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
-            assert record.owner is not None
-            elements = record.owner.collection
+            assert record.parent is not None
+            elements = record.parent.collection
             if record.is_current or elements.is_confirmed_or_listed:
                 return self._backdated(record, known, fresh)
         # The kinds from ``_LIST`` on are lists and streams. Their elements each get a timestamp of their own,
@@ -190,7 +190,7 @@ class WriteTimestamps(RecordOwner):
         if not self.needs_quorum or timestamp > backdating.fence:
             return timestamp
         least = backdating.lowest_timestamp(
-            record.digest, record.stored, known, self.actor, self.bucket.evicts
+            record.digest, record.encoded, known, self.actor, self.bucket.evicts
         )
         return max(timestamp, min(least, fresh))
 

@@ -98,9 +98,9 @@ class ContextOperations:
         answer = self._contexts.write(record, context, value, metadata, expires_at_ms)
         siblings_max = min(self._siblings_max, bucket.properties.siblings_max)
         # The kernel has enforced the hard limit on siblings, so the usual put needs no further check.
-        if siblings_max < _SIBLINGS_MAX or len(record.stored) > self._set_bytes_max:
-            check_version_set(record.stored, self._set_bytes_max, siblings_max)
-        return answer or b"", versions.keep_newest(record.stored) if bucket.lww else record.stored
+        if siblings_max < _SIBLINGS_MAX or len(record.encoded) > self._set_bytes_max:
+            check_version_set(record.encoded, self._set_bytes_max, siblings_max)
+        return answer or b"", versions.keep_newest(record.encoded) if bucket.lww else record.encoded
 
 
 def _record(

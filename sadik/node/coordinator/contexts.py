@@ -85,7 +85,7 @@ class Contexts:
         # A context that is ahead of this replica may cover a value that only an absent member has. The mark
         # keeps the write's tombstone from being purged without that member (``data/census.py``), whose value
         # would otherwise reappear.
-        if not bucket.is_strong and entries != (local := versions.context(record.stored)):
+        if not bucket.is_strong and entries != (local := versions.context(record.encoded)):
             local_clock = dict(local)
             if [
                 actor for actor, timestamp in entries if timestamp > local_clock.get(actor, 0)
@@ -104,7 +104,7 @@ class Contexts:
         """
         # The vector clock whose values the write replaces. None replaces all values.
         covers: versions.Entries | None = self.decode(context, record) if context else ()
-        if not context and record.readable and typed.is_typed(record.stored):
+        if not context and record.readable and typed.is_typed(record.encoded):
             # Counters and collections have no siblings, so a later write replaces them entirely.
             covers = None
         elif context and record.readable and not record.changed and covers == record.context():

@@ -136,17 +136,17 @@ class FallbackCoordinator(DotSource):
     def is_unchanged(self, record: Record) -> bool:
         """Return True if the record's hints have gained nothing since ``adopt`` (``DotSource``).
 
-        ``record.first`` is the version set that the transaction started from. Hints that were delivered since
-        then are no change, because they bring nothing that it has missed.
+        ``record.initial`` is the version set that the transaction started from. Hints that were delivered
+        since then are no change, because they bring nothing that it has missed.
         """
-        return self._with_hints(record) in (b"", record.first)
+        return self._with_hints(record) in (b"", record.initial)
 
     def _with_hints(self, record: Record) -> bytes:
         """Return the record's initial version set merged with its hints, or ``b""`` if it has no hints."""
         if not self._hints.may_have_sets(record.digest):
             return b""
         hinted = self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
-        merged = versions.merge(record.first, hinted) if hinted else b""
+        merged = versions.merge(record.initial, hinted) if hinted else b""
         return versions.keep_newest(merged) if self._store.bucket(record.bucket).lww else merged
 
     def read_with_hints(self, batch: columns.Batch) -> ReadBatch:
@@ -184,7 +184,7 @@ class FallbackCoordinator(DotSource):
             targets = view.targets(n, record.bucket)
             try:
                 ticket = max(
-                    ticket, self._store_hint(view, record.digest, record.name, record.stored, targets)
+                    ticket, self._store_hint(view, record.digest, record.name, record.encoded, targets)
                 )
             except (StorageError, LimitReached) as error:
                 failed = error if isinstance(error, StorageError) else StorageError(str(error))

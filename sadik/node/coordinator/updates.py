@@ -70,7 +70,7 @@ Failures = dict[bytes, SadikError]
 def by_key(records: Iterable[Record], failure: SadikError) -> Failures:
     """Map the key of each record to the same error. For an element, that is the key of its collection."""
     drop_traceback(failure)
-    return {(record.owner or record).digest: failure for record in records}
+    return {(record.parent or record).digest: failure for record in records}
 
 
 class PendingCommit:
@@ -345,7 +345,7 @@ class Updates:
                 text = "the layout or the set of live nodes has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.health.write_error or Misrouted(text))
             if route_flags & _NO_QUORUM:
-                return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
+                return {(part[i].parent or part[i]).digest: error for i, error in batch.errors.items()}
             pending_batches.append((pending, part))
         for number, (pending, part) in enumerate(pending_batches):
             try:

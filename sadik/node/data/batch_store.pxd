@@ -8,7 +8,7 @@ from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.merkle cimport Forest
 from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.change_feed cimport ChangeFeed
-from sadik.node.data.records cimport Record, RecordOwner
+from sadik.node.data.records cimport Record, RecordContainer
 from sadik.node.data.timestamp_bound cimport TimestampBound
 from sadik.node.data.timestamps cimport Backdating
 from sadik.node.data.observer cimport WriteObserver
@@ -26,7 +26,7 @@ cdef class BatchSpan:
     cdef readonly Bucket bucket
 
 
-cdef class BatchStore(RecordOwner):
+cdef class BatchStore(RecordContainer):
     cdef public object engine, cold_reads, buckets, hybrid, deadlines, run_context
     cdef readonly WriteObserver observer
     cdef public object applied_at, ticket_last, write_error, _entropy, _value_bytes_max

@@ -39,7 +39,7 @@ from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
 from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
-from sadik.node.data.records import Record, RecordOwner
+from sadik.node.data.records import Record, RecordContainer
 from sadik.node.data.timestamp_bound import TimestampBound
 from sadik.node.data.timestamps import BACKDATING_ROOM
 from sadik.node.data.trees import Trees
@@ -87,7 +87,7 @@ def _reject(batch: columns.Batch, first: int, stop: int) -> None:
     batch.payload_lengths[8 * first : 8 * stop] = bytes(8 * (stop - first))
 
 
-class BatchStore(RecordOwner):
+class BatchStore(RecordContainer):
     """Runs batches on a storage engine, and keeps the indexes and Merkle trees consistent with it.
 
     Attributes:
@@ -138,7 +138,7 @@ class BatchStore(RecordOwner):
         self.changes = ChangeFeed(engine)
         self.run_context: RunContext = lambda *_: None
         self._losses = LossWatch(engine)
-        RecordOwner.__init__(self, draw_actor(entropy), horizon=0)
+        RecordContainer.__init__(self, draw_actor(entropy), horizon=0)
 
     def set_observer(self, observer: WriteObserver) -> None:
         self.observer = observer
@@ -300,9 +300,9 @@ class BatchStore(RecordOwner):
                 name = record.bucket
                 newest_only = self.bucket(name).lww
             if newest_only:
-                record.stored = versions.keep_newest(record.stored)
-            items.append((record.digest, record.name, record.stored))
-            base_sets.append(record.base)
+                record.encoded = versions.keep_newest(record.encoded)
+            items.append((record.digest, record.name, record.encoded))
+            base_sets.append(record.in_engine)
         batch = columns.Batch.of_sets(items)
         self.lay_out(batch)
         replica.describe(batch, base_sets, max(0, wall_ms(self.clock)))
@@ -313,10 +313,10 @@ class BatchStore(RecordOwner):
         # A key that was written by a fast clock has greater timestamps than this node's clock has issued.
         timestamp_last: int = self.hybrid.last
         for record in records:
-            timestamp_last = max(timestamp_last, versions.timestamp_max(record.stored))
+            timestamp_last = max(timestamp_last, versions.timestamp_max(record.encoded))
         ticket = self._store(batch, timestamp_last, self.timestamp_limit())
         for record in records:
-            record.base = record.stored
+            record.in_engine = record.encoded
             record.changed = False
         return ticket
 

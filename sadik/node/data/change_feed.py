@@ -25,7 +25,7 @@ from typing import Any, Final
 from sadik.errors import CorruptRecord
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.data.items import Item, bucket_of, is_element, token_of
+from sadik.node.data.items import Item, bucket_of, half_of, is_element
 from sadik.storage.engine import Engine, Entry
 
 KeyListener = Callable[[bytes, bytes, bytes], None]
@@ -65,7 +65,7 @@ class ChangeFeed:
     # For listeners.
 
     def listen(self, token: int, listener: KeyListener) -> None:
-        """Report each change of a key and of its elements. ``token`` identifies the key (``token_of``)."""
+        """Report each change of a key and of its elements. ``token`` identifies the key (``half_of``)."""
         listeners = self._key_listeners.get(token, ())
         if not listeners and self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
             self._filter[token >> _FILTER_SHIFT] += 1
@@ -127,7 +127,7 @@ class ChangeFeed:
             if (
                 self._bucket_listeners
                 or self._end_listener is not None
-                or token_of(digest) in self._key_listeners
+                or half_of(digest) in self._key_listeners
             ):
                 self._read(digest, b"")
         if batch is not None and self._end_listener is not None:
@@ -186,7 +186,7 @@ class ChangeFeed:
         self.notify(None)
 
     def _notify_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
-        for listener in self._key_listeners.get(token_of(digest), ()):
+        for listener in self._key_listeners.get(half_of(digest), ()):
             listener(digest, name, stored)
 
 
@@ -203,7 +203,7 @@ def _with_listeners(batch: columns.Batch, key_filter: bytearray, tokens: dict[in
     """Return the indices of the operations whose keys have a listener."""
     digests, indices = batch.digests, []
     for i in range(batch.count):
-        # This is ``token_of`` without creating objects. The filter uses the top two bytes of the token.
+        # This is ``half_of`` without creating objects. The filter uses the top two bytes of the token.
         low, high = digests[16 * i + 6], digests[16 * i + 7]
         if key_filter[high << 8 | low]:
             token = 0

@@ -123,6 +123,6 @@ def is_flushed_or_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     return versions.timestamp_max(stored) <= flushed_at or 0 < versions.all_gone_at(stored) <= now_ms
 
 
-def token_of(digest: bytes) -> int:
+def half_of(digest: bytes) -> int:
     """The half of a digest that a key and its elements share, as a lookup key. It is no ring position."""
     return int.from_bytes(digest[:8], "little")

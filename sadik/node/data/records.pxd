@@ -11,7 +11,7 @@ cdef int _NO_FLAGS, _STRING_VALUE, _TOMBSTONE, _HEAD_VALUE, _HASH
 cdef object _UNIT
 
 
-cdef class RecordOwner(DotSource):
+cdef class RecordContainer(DotSource):
     cpdef bint has_elements(self, Record record) except -1
     cpdef uint64_t timestamp_of_write(
         self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
@@ -22,11 +22,11 @@ cdef class RecordOwner(DotSource):
 
 @cython.final
 cdef class Record:
-    cdef public bytes bucket, key, name, digest, stored, first, base, _payload
+    cdef public bytes bucket, key, name, digest, encoded, initial, in_engine, _payload
     cdef public DotSource dot_source
-    cdef public RecordOwner journal
+    cdef public RecordContainer container
     cdef public object collection, _view
-    cdef public Record owner
+    cdef public Record parent
     cdef public uint64_t flushed_at, cleared_at, _visible_after
     cdef public int64_t now_ms
     cdef int64_t _expires_at_ms

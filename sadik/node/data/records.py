@@ -17,7 +17,7 @@ stores it later (``features/transactions/transaction.py``). The terms come from
 
 Each write draws a ``fresh`` timestamp above ``known``, the greatest one that it must supersede. If it depends
 on what it has read, it is then *backdated* towards ``known``, so that a concurrent SET wins.
-``timestamps.py`` has these rules, and the record's ``RecordOwner`` supplies their limits.
+``timestamps.py`` has these rules, and the record's ``RecordContainer`` supplies their limits.
 
 This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
@@ -53,7 +53,7 @@ _HASH: Final = typed.HASH
 _UNIT: Final = amounts.UNIT
 
 
-class RecordOwner(DotSource):
+class RecordContainer(DotSource):
     """The store or transaction that some records belong to.
 
     It knows the elements of their collections, chooses the timestamps of their writes, and is notified of
@@ -121,21 +121,21 @@ class Record:
         bucket, key, name, digest: The bucket's name, the key, the record's encoded name, and its digest
             (``kernels.digest``).
         element_kind: The kind of an element (``typed``); 0 for a key.
-        owner: For an element, the record of its key, which determines whether it is hidden. None for a key.
-        stored: The encoded version set, including uncommitted changes; ``b""`` if there is none.
-        first: The version set before the transaction's first change.
-        base: The version set that the engine holds, as far as that could be read. ``first`` may differ, as
-            it includes what other replicas have returned.
+        parent: For an element, the record of its key, which determines whether it is hidden. None for a key.
+        encoded: The current version set, including uncommitted changes; ``b""`` if there is none.
+        initial: The version set before the transaction's first change.
+        in_engine: The version set that the engine holds, as far as that could be read. ``initial`` may
+            differ, as it includes what other replicas have returned.
         flushed_at: The bucket's flush timestamp.
         now_ms: The wall clock time against which expiries are checked.
-        journal: The transaction or store that the record belongs to. Without one, its collection counts as
+        container: The transaction or store that the record belongs to. Without one, its collection counts as
             empty.
-        collection: The journal's state for the elements of a key.
+        collection: The container's state for the elements of a key.
         seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_glance``.
-        changed: ``stored`` has changes that must be written.
+        changed: ``encoded`` has changes that must be written.
         is_current: The transaction need not validate the record against other replicas.
         is_foreign: This node is not a replica of the record, and coordinates it as a fallback.
-        dot_source: Issues the dots of its writes: the journal, or the fallback for a foreign record.
+        dot_source: Issues the dots of its writes: the container, or the fallback for a foreign record.
         readable: False if the stored bytes could not be read. Every access to the value then raises
             ``CorruptRecord``.
     """
@@ -146,8 +146,8 @@ class Record:
         key: bytes,
         name: bytes,
         digest: bytes,
-        stored: bytes,
-        base: bytes,
+        encoded: bytes,
+        in_engine: bytes,
         readable: bool,
         flushed_at: int,
         now_ms: int,
@@ -157,15 +157,15 @@ class Record:
         self.key = key
         self.name = name
         self.digest = digest
-        self.stored = self.first = stored
-        self.base = base
+        self.encoded = self.initial = encoded
+        self.in_engine = in_engine
         self.readable = self._was_readable = readable
         self.flushed_at = flushed_at
         self.now_ms = now_ms
         self.dot_source = dot_source
         self.element_kind = 0
-        self.owner: Record | None = None
-        self.journal: RecordOwner | None = None
+        self.parent: Record | None = None
+        self.container: RecordContainer | None = None
         self.collection: Any = None
         self.changed = self.is_current = self.is_foreign = False
         # The rest caches the result of ``_glance``. It is valid while ``_has_glance`` is set, and the
@@ -176,13 +176,13 @@ class Record:
         self._has_glance = self._has_total = False
         self._visible_after = self.seen_kind = self.cleared_at = 0
         self._expires_at_ms = -1
-        # The offsets of the visible value in ``stored`` (``typed.glance``).
+        # The offsets of the visible value in ``encoded`` (``typed.glance``).
         self._metadata_at = self._payload_at = self._value_stop = 0
 
     @property
     def element(self) -> bytes:
         """The kind of an element as a byte, and its name; empty for a key."""
-        return b"" if self.owner is None else self.name[len(self.owner.name) :]
+        return b"" if self.parent is None else self.name[len(self.parent.name) :]
 
     @property
     def view(self) -> typed.View:
@@ -196,18 +196,18 @@ class Record:
     def _cached_view(self) -> typed.View:
         self._glance()
         if self._view is None:
-            self._view = typed.look(self.stored, self._visible_after, self.now_ms, self.owner is not None)
+            self._view = typed.look(self.encoded, self._visible_after, self.now_ms, self.parent is not None)
         return self._view
 
     def _glance(self) -> None:
-        """Cache the kind, expiry and value offsets of ``stored``. This is cheaper than building a view."""
-        if self.owner is None:
+        """Cache the kind, expiry and value offsets of ``encoded``. This is cheaper than building a view."""
+        if self.parent is None:
             visible_after = self.flushed_at
         else:
-            self.owner._glance()
+            self.parent._glance()
             # Elements of another kind than the key's are hidden.
-            is_visible = self.owner.seen_kind == self.element_kind
-            visible_after = max(self.flushed_at, self.owner.cleared_at) if is_visible else _ALL_HIDDEN
+            is_visible = self.parent.seen_kind == self.element_kind
+            visible_after = max(self.flushed_at, self.parent.cleared_at) if is_visible else _ALL_HIDDEN
         if not self._has_glance or self._visible_after != visible_after:
             self._require_readable()
             (
@@ -218,7 +218,7 @@ class Record:
                 self._payload_at,
                 self._value_stop,
                 self._has_total,
-            ) = typed.glance(self.stored, visible_after, self.now_ms, self.owner is not None)
+            ) = typed.glance(self.encoded, visible_after, self.now_ms, self.parent is not None)
             self._visible_after = visible_after
             self._has_glance = True
             self._view = self._payload = None
@@ -226,10 +226,10 @@ class Record:
     def _string_payload(self) -> bytes | None:
         """The payload of the string that ``_glance`` has found, or the resolver's result for siblings."""
         if self._payload is None and self._value_stop:
-            encoded = self.stored
+            encoded = self.encoded
             # Bytes 4 and 5 of a version set count its values.
-            if (encoded[4] != 1 or encoded[5]) and self.owner is None and self.journal is not None:
-                self._payload = self.journal.resolved(self)
+            if (encoded[4] != 1 or encoded[5]) and self.parent is None and self.container is not None:
+                self._payload = self.container.resolved(self)
             if self._payload is None:
                 self._payload = encoded[self._payload_at : self._value_stop]
         return self._payload
@@ -257,7 +257,7 @@ class Record:
         value = self._cached_view().value
         if value is not None and not self._has_total:
             return value if value.payload == payload else value._replace(payload=payload)
-        shown = value or _NO_VALUE._replace(stamp=versions.timestamp_max(self.stored))
+        shown = value or _NO_VALUE._replace(stamp=versions.timestamp_max(self.encoded))
         return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
 
     @property
@@ -276,7 +276,7 @@ class Record:
         return self._string_payload()
 
     @property
-    def whole_sum(self) -> int | None:
+    def integer_sum(self) -> int | None:
         """The sum of a counter without a fraction or a base value, 0 for a missing key, or else None."""
         self._glance()
         if self.seen_kind or self._value_stop:
@@ -295,7 +295,7 @@ class Record:
         self._glance()
         if not self.seen_kind:
             return self._value_stop > 0 or self._has_total
-        return self.journal is not None and self.journal.has_elements(self)
+        return self.container is not None and self.container.has_elements(self)
 
     @property
     def payload(self) -> bytes:
@@ -317,12 +317,12 @@ class Record:
         if self.seen_kind or self._has_total:
             value = self.value
             return [] if value is None else [value]
-        return versions.siblings(self.stored, self.flushed_at, self.now_ms)
+        return versions.siblings(self.encoded, self.flushed_at, self.now_ms)
 
     def context(self) -> list[tuple[int, int]]:
         """The causal context that goes to a reader of this record."""
         self._require_readable()
-        return versions.context(self.stored)
+        return versions.context(self.encoded)
 
     def put(
         self,
@@ -351,7 +351,7 @@ class Record:
 
     def _metadata(self) -> bytes:
         """The metadata of the string that ``_glance`` has found."""
-        encoded = self.stored
+        encoded = self.encoded
         return encoded[self._metadata_at : self._payload_at]
 
     def add(self, units: int) -> None:
@@ -365,24 +365,24 @@ class Record:
         elif self._value_stop and not self._has_total:
             # Totals are added to the newest sibling. If the resolver chose another value, write that first.
             resolved = self._string_payload()
-            if resolved != self.stored[self._payload_at : self._value_stop]:
+            if resolved != self.encoded[self._payload_at : self._value_stop]:
                 self._write(resolved or b"", self._expires_at_ms, self._metadata())
         self._glance()
-        fresh = fresh_timestamp(self.dot_source, max(versions.timestamp_max(self.stored), self.cleared_at))
+        fresh = fresh_timestamp(self.dot_source, max(versions.timestamp_max(self.encoded), self.cleared_at))
         # Two timestamps are backdated; 0 means not at all. The start of a new series is, so that a concurrent
         # SET resets it. The increment's dot is, because the next update must rank above that dot.
         series_earliest = dot_earliest = 0
-        if self.journal is not None:
-            series_earliest = self.journal.series_earliest(self, fresh)
+        if self.container is not None:
+            series_earliest = self.container.series_earliest(self, fresh)
             if series_earliest:
-                dot_earliest = self.journal.update_earliest()
+                dot_earliest = self.container.update_earliest()
         written = typed.increment(
-            self.stored, self.cleared_at, self.dot_source.actor, fresh, units, series_earliest, dot_earliest
+            self.encoded, self.cleared_at, self.dot_source.actor, fresh, units, series_earliest, dot_earliest
         )
         if len(written) > _FEW_TOTALS_BYTES:
             written = counters.within_limits(written)
         self._change_to(written, ends_key=False)
-        key = self if self.owner is None else self.owner
+        key = self if self.parent is None else self.parent
         if key._expires_at_ms != -1:
             key.extend_expiry_over(fresh)
 
@@ -394,7 +394,7 @@ class Record:
         """
         expires_at_ms = self.expires_at_ms
         if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
-            self._renew_head(expires_at_ms, typed.may_expire_fields(self.stored))
+            self._renew_head(expires_at_ms, typed.may_expire_fields(self.encoded))
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -405,14 +405,14 @@ class Record:
         self._glance()
         if self.seen_kind == kind:
             # If all fields of a hash have expired, the new field starts a new hash without the old expiry.
-            if self._expires_at_ms != -1 and typed.may_expire_fields(self.stored) and not self._exists():
+            if self._expires_at_ms != -1 and typed.may_expire_fields(self.encoded) and not self._exists():
                 self.expire(expires_at_ms)
             return
         if self._exists():
             raise WrongType
         # The key may have been created as two kinds concurrently. The losing elements must not reappear.
         clear_timestamp = 0
-        if self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind):
+        if self.seen_kind and self.container is not None and self.container.has_hidden(self, kind):
             clear_timestamp = fresh_timestamp(self.dot_source, self.cleared_at)
         self._write_head(kind, _CREATED_NOW, expires_at_ms, clear_timestamp)
 
@@ -449,8 +449,8 @@ class Record:
         a live field only if the head has this flag.
         """
         self._glance()
-        if self._expires_at_ms != -1 and not typed.may_expire_fields(self.stored):
-            created = typed.created(self.stored, _HASH)
+        if self._expires_at_ms != -1 and not typed.may_expire_fields(self.encoded):
+            created = typed.created(self.encoded, _HASH)
             self._write_head(_HASH, created, self._expires_at_ms, clear_timestamp=0, may_expire_fields=True)
 
     def expire_field(self, expires_at_ms: int, proven: int) -> None:
@@ -461,14 +461,14 @@ class Record:
         """
         view = self._cached_view()
         dot_source = self.dot_source
-        timestamp = self._ttl_timestamp(max(versions.timestamp_max(self.stored), self.cleared_at))
+        timestamp = self._ttl_timestamp(max(versions.timestamp_max(self.encoded), self.cleared_at))
         purged_before = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
-            self.stored, view, dot_source.actor, timestamp, expires_at_ms, purged_before
+            self.encoded, view, dot_source.actor, timestamp, expires_at_ms, purged_before
         )
         self._change_to(versions.forget(written, dot_source.horizon), ends_key=False)
-        if self.owner is not None:
-            self.owner.extend_expiry_over(timestamp)
+        if self.parent is not None:
+            self.parent.extend_expiry_over(timestamp)
 
     def expire(self, expires_at_ms: int) -> None:
         """Set the expiry of an existing key, or remove it with -1. Raises as ``put``.
@@ -485,7 +485,7 @@ class Record:
     def _renew_head(self, expires_at_ms: int, may_expire_fields: bool) -> None:
         """Write a head that keeps the key's kind, creation timestamp and clear timestamp."""
         kind = self.seen_kind
-        created = typed.created(self.stored, kind)
+        created = typed.created(self.encoded, kind)
         self._write_head(kind, created, expires_at_ms, clear_timestamp=0, may_expire_fields=may_expire_fields)
 
     def _write_head(
@@ -504,7 +504,7 @@ class Record:
             may_expire_fields: See ``expect_field_expiry``.
         """
         self._glance()
-        current = self.stored
+        current = self.encoded
         clear_timestamp = max(clear_timestamp, self.cleared_at)
         # If elements survive a concurrent delete, replicas revive the collection with a head dated at the
         # delete plus one (``features/collections/pruning.reopen``). The + 1 makes this head win over that.
@@ -533,23 +533,24 @@ class Record:
     def _ttl_timestamp(self, known: int) -> int:
         """Return the backdated timestamp for the head of a counter or field."""
         fresh = fresh_timestamp(self.dot_source, known)
-        if self.journal is None:
+        if self.container is None:
             return fresh
-        return ttl_timestamp(known, fresh, self.journal.series_earliest(self, fresh))
+        return ttl_timestamp(known, fresh, self.container.series_earliest(self, fresh))
 
     def delete(self, covers: versions.Entries | None = None) -> None:
         """Write a tombstone, which has a dot of its own like any value. Raises as ``put``."""
         self._write(payload=b"", expires_at_ms=-1, metadata=b"", covers=covers, flags=_TOMBSTONE)
 
-    def begin_with(self, stored: bytes) -> None:
+    def begin_with(self, encoded: bytes) -> None:
         """Replace the version set that the record starts from. ``restore(None)`` then returns to this set."""
-        self.first, self._was_readable = stored, True
+        self.initial = encoded
+        self._was_readable = True
         self.restore(None)
 
     def restore(self, earlier: bytes | None) -> None:
         """Roll back to an earlier changed version set, or with None to the state before all changes."""
         self.changed = earlier is not None
-        self.stored = self.first if earlier is None else earlier
+        self.encoded = self.initial if earlier is None else earlier
         self.readable = self.changed or self._was_readable
         self._has_glance = False
 
@@ -568,7 +569,7 @@ class Record:
             covers: The causal context, whose values the write supersedes. None supersedes all values.
             is_expiry_change: The write repeats a string, only to change its expiry.
         """
-        current = self.stored if self.readable else b""
+        current = self.encoded if self.readable else b""
         deletes = flags == _TOMBSTONE
         if covers is not None and self.dot_source.actor == STRONG_ACTOR:
             # A strongly consistent bucket has no siblings, so a write replaces everything. But a delete with
@@ -601,9 +602,9 @@ class Record:
             # Each start of a node adds an actor. A single node may prune the entries of old actors at once.
             # In a cluster they stay until the horizon, because other replicas may have the replaced values.
             written = versions.forget(written, self.dot_source.horizon)
-        self._change_to(written, ends_key=self.owner is None)
-        if self.owner is not None and not deletes and self.owner._expires_at_ms != -1:
-            self.owner.extend_expiry_over(timestamp)
+        self._change_to(written, ends_key=self.parent is None)
+        if self.parent is not None and not deletes and self.parent._expires_at_ms != -1:
+            self.parent.extend_expiry_over(timestamp)
 
     def _write_timestamp(
         self, set_max: int, covers: versions.Entries | None, deletes: bool, is_expiry_change: bool
@@ -616,25 +617,29 @@ class Record:
         # A write at or below a flush or clear timestamp would be hidden at once. The clock alone does not
         # prevent that: after a restart, it may be behind the last FLUSHDB.
         hidden_through = self.flushed_at
-        if self.owner is not None:
-            self.owner._glance()
-            hidden_through = max(hidden_through, self.owner.cleared_at)
+        if self.parent is not None:
+            self.parent._glance()
+            hidden_through = max(hidden_through, self.parent.cleared_at)
         key_max = max(set_max, hidden_through)
         context_max = max([seen for _, seen in covers]) if covers else 0
         fresh = fresh_timestamp(self.dot_source, key_max, context_max)
         if is_expiry_change:
             backdated = expiry_change_timestamp(key_max, fresh)
-            return backdated if self.journal is None else self.journal.fenced(self, key_max, backdated, fresh)
-        if self.journal is None:
+            return (
+                backdated
+                if self.container is None
+                else self.container.fenced(self, key_max, backdated, fresh)
+            )
+        if self.container is None:
             return fresh
         # Only the timestamp of an uncommitted change may be reused, by a write that replaces that change.
         may_repeat = self.changed and covers is None and set_max > hidden_through
-        return self.journal.timestamp_of_write(self, max(key_max, context_max), fresh, deletes, may_repeat)
+        return self.container.timestamp_of_write(self, max(key_max, context_max), fresh, deletes, may_repeat)
 
     def _change_to(self, written: bytes, ends_key: bool) -> None:
-        if self.journal is not None:
-            self.journal.before_change(self, ends_key)
-        self.stored = written
+        if self.container is not None:
+            self.container.before_change(self, ends_key)
+        self.encoded = written
         self.readable = True
         self.changed = True
         self._has_glance = False

@@ -95,7 +95,7 @@ class Store(BatchStore):
         self.on_gap: Listeners[[bytes]] = Listeners()
 
     @property
-    def proven_max(self) -> int:
+    def proven_outside_census(self) -> int:
         """The timestamp of the current proof, full or partial. Without a census it covers all records."""
         return self.proven if self.census is None else self.census.proven
 
@@ -104,7 +104,7 @@ class Store(BatchStore):
 
         It is 0 for a record in the census, because an absent member may hold a value that they delete.
         """
-        return 0 if self.is_in_census(record) else self.proven_max
+        return 0 if self.is_in_census(record) else self.proven_outside_census
 
     def is_in_census(self, record: Record) -> bool:
         return self.census is not None and self.census.has(record.digest, record.name)
@@ -188,42 +188,46 @@ class Store(BatchStore):
         offsets = memoryview(stored.offsets).cast("q")
         records: dict[Address, Record] = {}
         for index, (address, hashed) in enumerate(hashed_keys.items()):
-            base = (
+            in_engine = (
                 bytes(stored.data[offsets[index] : offsets[index + 1]])
                 if stored.status[index] == STORED
                 else b""
             )
             # The engine may hold siblings in an ``lww`` bucket, but commands see only the newest.
-            visible = versions.keep_newest(base) if hashed.bucket.properties.lww else base
+            visible = versions.keep_newest(in_engine) if hashed.bucket.properties.lww else in_engine
             readable = stored.status[index] != ERROR
-            record = records[address] = self.record_of(hashed, visible, base=base, readable=readable)
+            record = records[address] = self.record_of(
+                hashed, visible, in_engine=in_engine, readable=readable
+            )
             if len(address) > 2:
                 record.element_kind = address[2][0]
         for address, record in records.items():
             if len(address) > 2:
-                record.owner = records[address[:2]]
+                record.parent = records[address[:2]]
         if repeats:
-            bytes_asked = offsets[-1] + sum(len(records[address].stored) for address in repeats)
+            bytes_asked = offsets[-1] + sum(len(records[address].encoded) for address in repeats)
             # The engine returns one record even if it exceeds the limit, so only the repeats are rejected.
             if bytes_asked > max(self.read_bytes_max, offsets[-1]):
                 raise self.read_limit_error()
         return records
 
-    def record_of(self, hashed: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
-        """Build a record of this store from a known version set. ``base`` is the one in the engine."""
+    def record_of(
+        self, hashed: HashedKey, encoded: bytes, *, in_engine: bytes, readable: bool = True
+    ) -> Record:
+        """Build a record of this store from a known version set, which may differ from the engine's."""
         record = Record(
             bucket=hashed.bucket.name,
             key=hashed.key,
             name=hashed.name,
             digest=hashed.digest,
-            stored=stored,
-            base=base,
+            encoded=encoded,
+            in_engine=in_engine,
             readable=readable,
             flushed_at=hashed.bucket.flushed_at,
             now_ms=self.clock.wall_ms(),
             dot_source=self,
         )
-        record.journal = self
+        record.container = self
         return record
 
     def may_have_elements(self, bucket: Bucket, name: bytes) -> bool:
@@ -232,7 +236,7 @@ class Store(BatchStore):
         return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
 
     def has_elements(self, record: Record) -> bool:
-        """Return True if this replica has a live element of the key ``record`` (``RecordOwner``)."""
+        """Return True if this replica has a live element of the key ``record`` (``RecordContainer``)."""
         return self.observer.has_elements(record, self.buckets.get(record.bucket), self.clock)
 
     def read_limit_error(self, bytes_max: int = 0) -> LimitReached:

@@ -318,7 +318,7 @@ class Collector:
         dead: list[Record] = []
         living: list[Record] = []
         for record in changed:
-            (dead if versions.is_dead(record.stored) else living).append(record)
+            (dead if versions.is_dead(record.encoded) else living).append(record)
         if dead:
             batch = self._store.batch_of(dead)
             # The deadlines of these keys have passed, so schedule no new ones.
@@ -434,7 +434,7 @@ class Collector:
         return Horizons(tombstones=max(by_age, proven), clock_entries=max(horizon, proven), by_age=by_age)
 
     def _record(self, entry: Entry, remaining: bytes, as_of_ms: int) -> Record:
-        """Build the record that replaces an entry's version set (``base``) by ``remaining`` (``stored``).
+        """Build the record that replaces an entry's version set by ``remaining``.
 
         It is made from the scanned entry, because a second read might exceed the read limit.
         """
@@ -444,8 +444,8 @@ class Collector:
             key=key_of(entry.name),
             name=entry.name,
             digest=entry.digest,
-            stored=remaining,
-            base=entry.value or b"",
+            encoded=remaining,
+            in_engine=entry.value or b"",
             readable=True,
             flushed_at=bucket.flushed_at,
             now_ms=as_of_ms,

@@ -3,7 +3,7 @@
 ``collector.py`` runs it a page at a time. A sweep scans only the records that the engine has flagged as
 *dead*, which have nothing but tombstones, so it needs no queue. A sweep starts:
 
-* when a proof has raised ``Store.proven_max``, which is the timestamp of the current proof, full or partial;
+* when a proof has raised ``Store.proven_outside_census``, the timestamp of a full or partial proof;
 * when ``has_swept`` requests one, which the next proof does before it completes;
 * every minute, if there are strongly consistent buckets, whose leaders purge their tombstones.
 
@@ -44,7 +44,7 @@ ToLeaders = Callable[[Sequence[Entry], int], None]
 
 
 class TombstoneSweeper:
-    """Purges the tombstones below ``Store.proven_max`` whenever it rises. ``removed`` counts them."""
+    """Purges the tombstones below the current proof whenever it rises. ``removed`` counts them."""
 
     def __init__(self, store: Store, to_leaders: ToLeaders) -> None:
         self.removed = 0
@@ -53,8 +53,8 @@ class TombstoneSweeper:
         self._to_leaders = to_leaders
         # The cursor of the sweep; None between two sweeps.
         self._after: bytes | None = None
-        # The lowest value of ``Store.proven_max`` during the latest sweep. If purging was suspended during
-        # it, some pages kept their tombstones, and the difference makes another sweep due.
+        # The lowest value of ``Store.proven_outside_census`` during the latest sweep. If purging was
+        # suspended during it, some pages kept their tombstones, and the difference makes another sweep due.
         self._proven = 0
         # The latest time that was requested through ``has_swept``.
         self._requested_ms = -1
@@ -85,13 +85,13 @@ class TombstoneSweeper:
         if self._after is None and not self._begin():
             return False
         engine, began_ns = self._store.engine, self._clock.monotonic_ns()
-        self._proven = min(self._proven, self._store.proven_max)
+        self._proven = min(self._proven, self._store.proven_outside_census)
         page = self._store.cold_reads.in_step(
             partial(engine.scan_packed, self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         )
         gone: list[Entry] = []
         wanted = select_candidates(
-            page, engine, self._store.buckets, self._store.proven_max, self._strong, self._hiding
+            page, engine, self._store.buckets, self._store.proven_outside_census, self._strong, self._hiding
         )
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
@@ -123,8 +123,8 @@ class TombstoneSweeper:
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._records_read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
-        # `proven_max` is 0 while purging is suspended.
-        is_due = is_asked or store.proven_max not in (0, self._proven)
+        # `proven_outside_census` is 0 while purging is suspended.
+        is_due = is_asked or store.proven_outside_census not in (0, self._proven)
         if not is_due and rested_ns < _STRONG_INTERVAL_NS:
             return False
         self._strong = {name for name, bucket in store.buckets.by_name.items() if bucket.is_strong}
@@ -134,14 +134,14 @@ class TombstoneSweeper:
             self._wasted_ns = 0
             return False
         self._after = b""
-        self._proven = store.proven_max
+        self._proven = store.proven_outside_census
         self._serving_ms = self._requested_ms
         self._wasted_ns = self._records_read = 0
         return True
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
         """Select the tombstones of one space that may be purged now."""
-        census, proven = self._store.census, self._store.proven_max
+        census, proven = self._store.census, self._store.proven_outside_census
         # During an outage, only the records that no absent member can hold may be purged.
         if census is not None:
             return [

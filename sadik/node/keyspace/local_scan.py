@@ -148,7 +148,7 @@ class LocalScan:
             # is a string, and `total` a counter.
             if visible.kind:
                 named = HashedKey(bucket, entry.name[start:], entry.name, entry.digest)
-                exists = self._store.record_of(named, entry.value, base=entry.value).exists
+                exists = self._store.record_of(named, entry.value, in_engine=entry.value).exists
             else:
                 exists = visible.value is not None or visible.total is not None
             if exists:

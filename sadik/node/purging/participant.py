@@ -130,7 +130,7 @@ class ProofParticipant:
             self._losses = self._store.engine.losses
             self.note_loss()
         # The clock was set back. A new tombstone could be purged before the other replicas have it.
-        if self._now_ms() < stamp_ms(self._store.proven_max):
+        if self._now_ms() < stamp_ms(self._store.proven_outside_census):
             self.suspend()
 
     async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:

@@ -492,7 +492,7 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
             store = world.node.store.commit_batch
 
             def measured(batch: Any, records: Sequence[Record]) -> int:
-                sizes.append(sum(len(record.stored) for record in records))
+                sizes.append(sum(len(record.encoded) for record in records))
                 return store(batch, records)
 
             world.node.store.commit_batch = measured  # type: ignore[method-assign]

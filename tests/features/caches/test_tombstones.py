@@ -39,7 +39,7 @@ def test_only_the_tombstone_of_a_key_with_parts_reaches_its_elapsed_expiry(is_co
     record, now_ms = cache.record("k"), cache.clock.now_ms
     if is_counter:
         record.add(1)
-    dead = tombstone_of(record.stored, 0, 0, now_ms + 99)
+    dead = tombstone_of(record.encoded, 0, 0, now_ms + 99)
     assert stamp_ms(versions.timestamp_max(dead)) == now_ms + 50 * is_counter
 
 
@@ -72,7 +72,7 @@ def test_a_sweep_takes_pages_and_spares_newer_elements(monkeypatch):
     cache.hset("k", range(7))
     items = delete_keys(cache)
     cache.tombstones.purge("n1", 1)
-    assert cache.record("k").stored == items[0][2]
+    assert cache.record("k").encoded == items[0][2]
     cache.hset("k", [7])
     assert len(list(cache.tombstones.remove_elements(cache.bucket, items))) == 2
     assert cache.store.engine.count(cache.bucket.space | ELEMENTS) == 1
@@ -106,8 +106,8 @@ def test_revoking_restores_a_record_unless_it_was_written_since(is_hash, is_rewr
     cache.hset("k", [1]) if is_hash else cache.put("k")
     old, items = cache.record("k"), delete_keys(cache)
     cache.put(*"k" * is_rewritten)
-    cache.tombstones.revoke(items, {old.digest: old.stored})
-    assert (cache.record("k").stored == old.stored) != is_rewritten
+    cache.tombstones.revoke(items, {old.digest: old.encoded})
+    assert (cache.record("k").encoded == old.encoded) != is_rewritten
     assert bool(gaps) == (cache.store.actor != actor) == (is_hash and not is_rewritten)
 
 
@@ -116,11 +116,11 @@ def test_revoking_keeps_a_concurrent_increment():
     record = cache.record("k")
     record.add(1)
     cache.store.commit([record])
-    before, items = record.stored, delete_keys(cache)
+    before, items = record.encoded, delete_keys(cache)
     record.add(2)
-    cache.store.merge_items([(record.digest, record.name, record.stored)])
+    cache.store.merge_items([(record.digest, record.name, record.encoded)])
     cache.tombstones.revoke(items, {record.digest: before})
-    assert cache.record("k").stored == record.stored
+    assert cache.record("k").encoded == record.encoded
 
 
 def test_the_purge_timestamp_stays_strictly_above_each_purged_tombstone():

@@ -23,7 +23,7 @@ def test_short_long_missing_repeated_and_unreadable_keys():
                 if is_ahead:
                     transaction.read_ahead(keys)
                 found = map(transaction.key, [*keys[:10], b"unannounced", *keys[12:]])
-                return [(record.digest, record.name, record.stored, record.readable) for record in found]
+                return [(record.digest, record.name, record.encoded, record.readable) for record in found]
 
             spoil(cluster, "n1", records(False)[8][0])
             assert records(True) == records(False)

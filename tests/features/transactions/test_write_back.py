@@ -29,7 +29,7 @@ def test_only_unchanged_records_that_still_matter_are_written_back():
         for key in ("live", "changed", "foreign", "flushed", "expired", "deleted", "none")
     }
     records["changed"].changed = records["foreign"].is_foreign = True
-    records["flushed"].flushed_at = versions.timestamp_max(records["flushed"].stored)
+    records["flushed"].flushed_at = versions.timestamp_max(records["flushed"].encoded)
     assert chosen(records.values()) == [records["live"], records["deleted"]]
 
 
@@ -39,7 +39,7 @@ def test_of_a_changed_collection_only_tombstones_are_written_back():
     live, removed = (record_of(store, b"s", bytes((typed.SET,)) + name) for name in (b"live", b"removed"))
     removed.delete()
     store.commit([removed])
-    key = live.owner
+    key = live.parent
     key.collection = Mock(records=[live, removed])
     assert (chosen([key]), chosen([key], [key])) == ([key, live, removed], [removed])
 

@@ -37,7 +37,7 @@ def test_the_census_tells_old_elements_of_a_collection_from_new_ones():
     store.proven, store.census = 3, census_of(store)
     store.census.proven = 7
     old, new = (record_of(store, b"h", bytes((typed.HASH,)) + field) for field in (b"old", b"new"))
-    assert [store.proven_for(record) for record in (old.owner, old, new)] == [0, 0, 7]
+    assert [store.proven_for(record) for record in (old.parent, old, new)] == [0, 0, 7]
     store.census = None
     assert store.proven_for(old) == 3
 

@@ -8,7 +8,7 @@ from unittest.mock import Mock, call
 import pytest
 
 from sadik.kernels import typed
-from sadik.node.data.items import token_of
+from sadik.node.data.items import half_of
 from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import NOON, HandClock
 from tests.node.exchange_sides import address, name_of, one
@@ -22,7 +22,7 @@ def store():
 
 def item_of(store, *key):
     record = record_of(store, *key)
-    return record.digest, record.name, record.stored
+    return record.digest, record.name, record.encoded
 
 
 def remove_all(store):
@@ -30,7 +30,7 @@ def remove_all(store):
 
 
 def test_each_listener_of_a_key_hears_until_it_leaves(store):
-    first, second, token = Mock(), Mock(), token_of(record_of(store, b"k").digest)
+    first, second, token = Mock(), Mock(), half_of(record_of(store, b"k").digest)
     for listener in (first, second, first):
         store.changes.listen(token, listener)
     put(store, b"k", b"1")
@@ -46,7 +46,7 @@ def test_each_listener_of_a_key_hears_until_it_leaves(store):
 
 @pytest.mark.parametrize("count", [1, 255, 300])
 def test_listeners_of_similar_digests_do_not_silence_a_key(store, count):
-    listener, token = Mock(), token_of(record_of(store, b"k").digest)
+    listener, token = Mock(), half_of(record_of(store, b"k").digest)
     store.changes.listen(token, listener)
     for change in (store.changes.listen, store.changes.unlisten):
         for number in range(1, count + 1):

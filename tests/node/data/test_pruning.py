@@ -16,7 +16,7 @@ from sadik.kernels import typed, versions
 from sadik.kernels.reference import typed as reference_typed
 from sadik.node.data.dot_source import DotSource
 from sadik.node.data.pruning import expired_head, prune_key
-from sadik.node.data.records import Record, RecordOwner
+from sadik.node.data.records import Record, RecordContainer
 from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 
 DAY = 86_400_000
@@ -179,7 +179,7 @@ class Moment(DotSource):
         return max(self.at, stored + 1)
 
 
-class Elements(RecordOwner):
+class Elements(RecordContainer):
     """Says of every collection that it is empty, or that it is not."""
 
     def __init__(self, *, is_empty: bool) -> None:
@@ -193,8 +193,8 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
     place = {"bucket": b"0", "key": b"k", "name": b"\x010\x00k", "digest": bytes(16)}
     return Record(
         **place,
-        stored=stored,
-        base=b"",
+        encoded=stored,
+        in_engine=b"",
         readable=True,
         flushed_at=0,
         now_ms=at >> 16,
@@ -205,7 +205,7 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
 def change(record: Record, choice: int, amount: int) -> None:
     """One command of a client, which may be refused."""
     soon_ms = NOW + 100 * amount
-    record.journal = Elements(is_empty=amount <= 2)
+    record.container = Elements(is_empty=amount <= 2)
     with suppress(WrongType):
         match choice:
             case 0:
@@ -242,7 +242,7 @@ def test_a_cluster_that_collects_shows_what_one_without_collection_shows(seed: i
             for replicas in (twin, collected):
                 record = key_of(replicas[node], node, now_ms << 16)
                 change(record, choice, amount)
-                replicas[node] = record.stored
+                replicas[node] = record.encoded
                 replicas[other] = versions.merge(replicas[node], replicas[other])
             if chosen.random() < 0.5 and typed.is_typed(collected[other]):
                 collected[other] = reduced(collected[other], now_ms)
@@ -323,14 +323,14 @@ def test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal(twin, is_d
     first.add(1)
     if had_ttl:
         first.expire(NOW + DAY)
-    early, late = key_of(first.stored, 1, timestamp(-800)), key_of(first.stored, 2, timestamp(-700))
+    early, late = key_of(first.encoded, 1, timestamp(-800)), key_of(first.encoded, 2, timestamp(-700))
     if is_deleted:
         early.delete()
         early.add(2)
     early.expire(NOW - 100)
     late.expire(NOW + DAY)
-    assert versions.is_dead(reduced(early.stored))
-    merged = versions.merge(reduced(early.stored), late.stored)
+    assert versions.is_dead(reduced(early.encoded))
+    merged = versions.merge(reduced(early.encoded), late.encoded)
     for data in (merged, reduced(merged)):
         view = twin.look(data, 0, NOW)
         expected = (None, b"") if is_deleted else (1, base)

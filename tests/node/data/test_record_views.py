@@ -33,7 +33,7 @@ def store():
 def change(store, address, method, *arguments):
     record = record_of(store, *address)
     getattr(record, method)(*arguments)
-    store.commit(filter(None, (record.owner, record)))
+    store.commit(filter(None, (record.parent, record)))
     return record_of(store, *address)
 
 
@@ -41,7 +41,7 @@ def change(store, address, method, *arguments):
     ("name", "expected"),
     [
         ("kind", [0, 0, typed.HASH, 0]),
-        ("whole_sum", [None, 7, None, 0]),
+        ("integer_sum", [None, 7, None, 0]),
         ("exists", [True, True, True, False]),
         ("expires_at_ms", [END_MS, END_MS, END_MS, -1]),
     ],
@@ -54,11 +54,11 @@ def test_the_first_look_at_a_record(store, name, expected):
 
 def test_a_counter_has_one_sibling_and_a_hash_is_no_counter(store):
     assert [value.payload for value in record_of(store, b"counter").siblings()] == [b"7"]
-    assert change(store, [b"counter"], "add", UNIT // 2).whole_sum is None
+    assert change(store, [b"counter"], "add", UNIT // 2).integer_sum is None
     with pytest.raises(WrongType):
         record_of(store, b"hash").add(UNIT)
     change(store, [b"hash", FIELD], "delete")
-    assert change(store, [b"hash"], "add", UNIT).whole_sum == 1
+    assert change(store, [b"hash"], "add", UNIT).integer_sum == 1
 
 
 @pytest.mark.parametrize(
@@ -71,21 +71,21 @@ def test_a_rewrite_keeps_the_expiry_of_an_existing_value(store, key, expires_at_
 
 def test_an_emptied_collection_loses_its_expiry(store):
     assert change(store, [b"hash"], "forget_expiry").expires_at_ms == END_MS
-    flushed_at = versions.timestamp_max(record_of(store, b"hash", FIELD).stored)
+    flushed_at = versions.timestamp_max(record_of(store, b"hash", FIELD).encoded)
     emptied = change(store, [b"hash"], "end_elements", flushed_at)
     assert (emptied.kind, emptied.exists, emptied.expires_at_ms) == (typed.HASH, False, END_MS)
-    assert change(store, [b"hash"], "end_elements", flushed_at).stored == emptied.stored
+    assert change(store, [b"hash"], "end_elements", flushed_at).encoded == emptied.encoded
     assert change(store, [b"hash"], "forget_expiry").expires_at_ms == -1
 
 
 def test_a_hash_whose_fields_have_expired_begins_again_without_its_expiry(store):
-    written = versions.timestamp_max(record_of(store, b"hash", FIELD).stored)
+    written = versions.timestamp_max(record_of(store, b"hash", FIELD).encoded)
     for expires_at_ms in (NOON + 9, NOON + 5):
         field = change(store, [b"hash", FIELD], "expire_field", expires_at_ms, 0)
         assert (field.element, field.payload, field.expires_at_ms) == (FIELD, b"1", expires_at_ms)
-        assert [*map(field_heads.began_at, versions.decode(field.stored)[1])] == [written]
-    marked = change(store, [b"hash"], "expect_field_expiry").stored
-    assert change(store, [b"hash"], "expect_field_expiry").stored == marked
+        assert [*map(field_heads.began_at, versions.decode(field.encoded)[1])] == [written]
+    marked = change(store, [b"hash"], "expect_field_expiry").encoded
+    assert change(store, [b"hash"], "expect_field_expiry").encoded == marked
     assert change(store, [b"hash"], "open", typed.HASH).expires_at_ms == END_MS
     store.clock.pass_ms(5)
     assert change(store, [b"hash"], "open", typed.HASH).expires_at_ms == -1
@@ -128,7 +128,7 @@ def test_an_unreadable_record_has_no_context():
 
 
 def test_a_version_set_may_reach_its_limits(store):
-    stored = change(store, [b"string"], "put", b"sibling", -1, b"", ()).stored
+    stored = change(store, [b"string"], "put", b"sibling", -1, b"", ()).encoded
     writes.check_version_set(stored, len(stored), 2)
     for limits in ((len(stored) - 1, 2), (len(stored), 1)):
         with pytest.raises(LimitReached):

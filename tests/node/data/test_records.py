@@ -24,7 +24,7 @@ def record() -> Record:
 
 
 def state_of(record):
-    return record.stored, record.changed, record.readable
+    return record.encoded, record.changed, record.readable
 
 
 def test_change_is_seen_before_it_is_stored(record: Record) -> None:
@@ -92,7 +92,7 @@ def test_counter_adds_up_beside_the_plain_value(record: Record) -> None:
     record.expire(NOON + 5)
     assert (record.payload, record.expires_at_ms) == (b"42", NOON + 5)
     record.put(b"7")
-    assert (record.payload, len(versions.decode(record.stored)[1])) == (b"7", 1)
+    assert (record.payload, len(versions.decode(record.encoded)[1])) == (b"7", 1)
 
 
 def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, monkeypatch) -> None:
@@ -135,7 +135,7 @@ def test_emptied_collection_is_free_for_any_type() -> None:
     store = store_of(HandClock())
     add(store, b"k", typed.SET, {b"member": b""})
     element = record_of(store, b"k", bytes((typed.SET,)) + b"member")
-    owner = element.owner
+    owner = element.parent
     assert owner is not None
     owner.expire(NOON + 5)
     element.delete()
@@ -176,9 +176,9 @@ def test_key_of_a_clock_that_was_ahead_can_be_written() -> None:
     wall.now_ms = NOON
     late = store_of(wall, engine=ahead.engine)
     record = record_of(late, b"k")
-    before = versions.timestamp_max(record.stored)
+    before = versions.timestamp_max(record.encoded)
     record.put(b"of today")
-    assert (record.payload, versions.timestamp_max(record.stored)) == (b"of today", before + 1)
+    assert (record.payload, versions.timestamp_max(record.encoded)) == (b"of today", before + 1)
     other = record_of(late, b"other")
     with pytest.raises(SadikError, match="clock"):
         other.put(b"v", covers=[(7, before)])

@@ -60,15 +60,15 @@ def test_what_others_may_hold_is_still_known_as_seen() -> None:
     put(store, b"a", b"for ever")
     put(store, b"a", b"x", NOON + 1000)
     (record,) = store.records([(store.buckets.get(b"0"), b"a")]).values()
-    elsewhere = record.stored
+    elsewhere = record.encoded
     wall.now_ms = NOON + 1000 + GRACE_MS
     collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
     (record,) = store.records([(store.buckets.get(b"0"), b"a")]).values()
     assert collector.reduced == 1
-    ((_, _, flags, *_, payload),) = versions.decode(record.stored)[1]
+    ((_, _, flags, *_, payload),) = versions.decode(record.encoded)[1]
     assert (flags, payload) == (versions.TOMBSTONE, b"")
-    assert versions.merge(record.stored, elsewhere) == record.stored
+    assert versions.merge(record.encoded, elsewhere) == record.encoded
 
 
 def test_what_expires_leaves_nothing_and_is_found_by_its_time() -> None:
@@ -183,8 +183,8 @@ def test_what_was_replaced_never_comes_back(events) -> None:
         return record
 
     def tell(one: int, other: int) -> None:
-        if (record := record_at(one)).stored:
-            nodes[other].merge_items([(record.digest, record.name, record.stored)])
+        if (record := record_at(one)).encoded:
+            nodes[other].merge_items([(record.digest, record.name, record.encoded)])
 
     for what, one, other in events:
         if what == "wait":
@@ -195,7 +195,7 @@ def test_what_was_replaced_never_comes_back(events) -> None:
             tell(one, other)
         else:
             record = record_at(one)
-            replaced |= {value[:2] for value in versions.decode(record.stored)[1]}
+            replaced |= {value[:2] for value in versions.decode(record.encoded)[1]}
             if what == "delete":
                 record.delete()
             else:
@@ -215,7 +215,7 @@ def test_an_older_value_that_its_writer_had_missed_stays_hidden() -> None:
 
     def tell(one: Store, another: Store) -> None:
         (record,) = one.records([(one.buckets.get(b"0"), b"k")]).values()
-        another.merge_items([(record.digest, record.name, record.stored)])
+        another.merge_items([(record.digest, record.name, record.encoded)])
 
     put(away, b"k", b"first")
     tell(away, other)

@@ -221,7 +221,7 @@ def test_a_total_that_arrives_after_its_delete_goes_at_once(node: Replica) -> No
     put(node.store, b"n", None)
     node.take(other.stored())
     node.settle()
-    assert not typed.is_typed(record_of(node.store, b"n").stored)
+    assert not typed.is_typed(record_of(node.store, b"n").encoded)
 
 
 def test_a_tombstone_stays_while_it_hides_a_sibling(node: Replica) -> None:
@@ -314,4 +314,4 @@ def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> 
         other.take([entry for entry in node.stored() if entry not in before])
         wall.now_ms += 10
         for one in nodes:
-            assert (one.fields(), record_of(one.store, b"n").whole_sum) == (fields, total)
+            assert (one.fields(), record_of(one.store, b"n").integer_sum) == (fields, total)

@@ -138,7 +138,7 @@ def test_updates_after_a_layout_change_outrank_those_that_one_replica_has():
             await administration.commit(plan["version"], force=False)
             await nodes.wait_until(lambda: nodes.node("n2").routing.route(b"0", key) != "n1")
             assert await nodes.caller("n2")("APPEND", key, "b") == 2
-            nodes.node("n2").store.merge_items([(failed.digest, failed.name, failed.stored)])
+            nodes.node("n2").store.merge_items([(failed.digest, failed.name, failed.encoded)])
             assert await nodes.caller("n2")("GET", key) == "0b"
 
     run(scenario())

@@ -97,7 +97,7 @@ def memory_usage(call: Call) -> Reply:
         # A collection is reported with the size that it has when it is completely in memory.
         members = call.members(record.kind)
         return None if members is None else members.bytes_whole()
-    return len(record.name) + len(record.stored) + _RECORD_BYTES
+    return len(record.name) + len(record.encoded) + _RECORD_BYTES
 
 
 _OPEN: Final = ("loading", "stale")

@@ -56,7 +56,7 @@ def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -
 
 def add_whole(record: Record, amount: int, refusal: str = NOT_AN_INTEGER) -> int:
     """Add to a counter and return its new value. The error is ``refusal`` if it holds no integer."""
-    before = record.whole_sum
+    before = record.integer_sum
     if before is None or not INT64_MIN <= before <= INT64_MAX:
         text = record.shown
         before = 0 if text is None else parse_integer(text, refusal)

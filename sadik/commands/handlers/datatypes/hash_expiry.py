@@ -53,8 +53,8 @@ def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
 
 
 def _allow_expiry(field: Record) -> None:
-    assert field.owner is not None, "the hash of an existing field must exist"
-    field.owner.expect_field_expiry()
+    assert field.parent is not None, "the hash of an existing field must exist"
+    field.parent.expect_field_expiry()
 
 
 def _change_expiry(call: Call, field: Record, when: int) -> int:
@@ -82,9 +82,9 @@ def _fields(call: Call, positions: FieldPositions, size: int = 0) -> tuple[list[
     transaction, fields = call.transaction, []
     for number in range(min(positions.count, _PART_FIELDS)):
         field = transaction.element(call.record, typed.HASH, call.arguments[positions.at(number)])
-        if size and size + len(field.stored) > transaction.read_bytes_max:
+        if size and size + len(field.encoded) > transaction.read_bytes_max:
             raise transaction.store.read_limit_error()
-        size += len(field.stored)
+        size += len(field.encoded)
         fields.append(field)
     return fields, size
 

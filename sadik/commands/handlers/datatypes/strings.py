@@ -169,8 +169,8 @@ def getex(call: Call) -> Reply:
         change_expiry(record, call.now_ms, -1)
     elif timer:
         change_expiry(record, call.now_ms, parse_expiry(call, timer, time, "getex"))
-    if timer and len(record.stored) > REWRITE_BYTES:
-        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
+    if timer and len(record.encoded) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.encoded))
     return old
 
 
@@ -193,7 +193,7 @@ def _set_pairs(first: int, call: Call) -> Reply:
         if size > call.transaction.read_bytes_max:
             return Partial(OK, partial(_set_pairs, at), f"{at // 2} keys were written")
         record = call.transaction.key(words[at])
-        size += len(record.first)
+        size += len(record.initial)
         record.put(words[at + 1], when)
     return OK
 

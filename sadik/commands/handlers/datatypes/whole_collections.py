@@ -246,7 +246,7 @@ class Replacement:
         # The old elements are not read, so these writes need fresh timestamps. Backdated ones could be too
         # low.
         is_dependent, transaction.is_dependent = transaction.is_dependent, False
-        if not self._done and key_record.stored:
+        if not self._done and key_record.encoded:
             key_record.delete()
         if self._part:
             key_record.open(

@@ -104,7 +104,7 @@ def _values_of(record: Record) -> list[Sibling]:
 def _single_value(record: Record, values: list[Sibling]) -> list[Sibling] | None:
     """The field ``Dump.single`` of a string."""
     if not record.exists:
-        newest = max(versions.decode(record.stored)[1], key=lambda sibling: sibling.stamp)
+        newest = max(versions.decode(record.encoded)[1], key=lambda sibling: sibling.stamp)
         # A key that has expired must not come back with an older value.
         return None if newest.flags == versions.TOMBSTONE and newest.kind != typed.EXPIRED else []
     if len(values) > 1:

@@ -94,8 +94,8 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
         record.delete()
     else:
         record.expire(when)
-    if len(record.stored) > REWRITE_BYTES:
-        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
+    if len(record.encoded) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.encoded))
     return 1
 
 
@@ -147,8 +147,8 @@ def persist(call: Call) -> Reply:
     if record.expires_at_ms == -1 or not record.exists:
         return 0
     change_expiry(record, call.now_ms, -1)
-    if len(record.stored) > REWRITE_BYTES:
-        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
+    if len(record.encoded) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.encoded))
     return 1
 
 

@@ -61,7 +61,7 @@ def store_page(
     if 0 <= expires_at_ms <= call.now_ms:
         return step.cleared_at
     cleared_at = _begin(call, step, kind, bool(items)) if step.is_first else _resume(call, step)
-    has_expiring_fields = bool(expiries or (cleared_at and typed.may_expire_fields(owner.stored)))
+    has_expiring_fields = bool(expiries or (cleared_at and typed.may_expire_fields(owner.encoded)))
     # New elements need no quorum read, because there is no older value that they must replace.
     element = transaction.element if cleared_at else transaction.new_element
     if items:
@@ -89,7 +89,7 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
         raise LimitReached(
             f"cannot import this key: node {call.server.node.health.node} {shortage}; nothing was done"
         )
-    if owner.readable and not owner.stored:
+    if owner.readable and not owner.encoded:
         return 0
     keeps_old_elements = not (step.replaces and step.is_last) and owner.readable and owner.kind == kind
     if step.replaces:
@@ -98,7 +98,9 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
         call.transaction.learn_timestamps(owner)
         if not keeps_old_elements:
             owner.delete()
-    return owner.dot_source.timestamp_above(versions.timestamp_max(owner.stored)) if keeps_old_elements else 0
+    return (
+        owner.dot_source.timestamp_above(versions.timestamp_max(owner.encoded)) if keeps_old_elements else 0
+    )
 
 
 def _resume(call: Call, step: ImportStep) -> int:

@@ -82,7 +82,7 @@ def object_idletime(call: Call) -> Reply:
     if not record.exists:
         return None
     # Elements are separate records, so a collection is idle since its creation or its last expiry change.
-    return max(call.now_ms - stamp_ms(versions.timestamp_max(record.stored)), 0) // 1000
+    return max(call.now_ms - stamp_ms(versions.timestamp_max(record.encoded)), 0) // 1000
 
 
 def object_frequency(call: Call) -> Reply:

@@ -86,7 +86,7 @@ class ConsumerGroup:
     def _read_progress(self) -> GroupProgress:
         name = records.GROUPS + self.name
         values = {self.members.get(name) or b""}
-        if self.call.transaction.needs_quorum and (stored := self.record(name).stored):
+        if self.call.transaction.needs_quorum and (stored := self.record(name).encoded):
             values.update(
                 [sibling.payload for sibling in versions.siblings(stored, self.owner.cleared_at, 0)]
             )
@@ -184,7 +184,7 @@ class ConsumerGroup:
     def release(self, pending: PendingEntry) -> None:
         """Remove a pending entry. If its entry has not been replicated here, record a gap to redeliver it."""
         entry, tag = pending.entry, records.tag_in(pending.entry)
-        if tag >= 0 and entry not in self.members and not self.record(entry).stored:
+        if tag >= 0 and entry not in self.members and not self.record(entry).encoded:
             ends = records.predecessor_in(entry), records.id_in(entry)
             self.note_missing(EntryGap(tag, *ends, self.call.now_ms))
         self.remove_pending(pending)

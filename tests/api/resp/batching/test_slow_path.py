@@ -82,10 +82,10 @@ def test_second_try_writes_only_what_is_not_done() -> None:
             assert client.replies() == []
             world.holds = False
             assert await other.call(b"SET", b"a", b"replaced") == OK
-            done = [world.record(key).stored for key in (b"a", b"b")]
+            done = [world.record(key).encoded for key in (b"a", b"b")]
             world.release_all()
             assert await client.wait(1) == [OK]
-            assert [world.record(key).stored for key in (b"a", b"b")] == done
+            assert [world.record(key).encoded for key in (b"a", b"b")] == done
             assert await other.call(b"MGET", b"a", b"full", b"b", b"filled") == array(
                 [bulk(b"replaced"), bulk(b"5"), bulk(b"3"), bulk(b"4")]
             )

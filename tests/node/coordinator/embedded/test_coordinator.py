@@ -221,7 +221,7 @@ def test_a_record_in_a_last_writer_wins_bucket_has_one_value() -> None:
             await cluster.heal()
             record = await cluster.read("n1", b"k", bucket=b"w")
             assert not isinstance(record, SadikError)
-            assert payloads(record.stored) == [b"second"]
+            assert payloads(record.encoded) == [b"second"]
 
     run(scenario())
 
