@@ -38,6 +38,7 @@ from sadik.features.operations.administration import Administration
 from sadik.features.operations.bucket_changes import BucketChanges
 from sadik.features.operations.rebalancing import RebalancingOverview
 from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.operations.stop_advisor import StopAdvisor
 from sadik.features.operations.stop_claims import StopClaims
 from sadik.features.transactions.calls import CommandForwarder
 from sadik.features.transactions.interface import Replication
@@ -211,19 +212,21 @@ class FullNode(Node):
     def _add_operations(self) -> None:
         members, peers, timeout_ms = self.members, self.peers, self._timeout_ms
         self.about = StatusDocuments(self)
+        stops = StopClaims(peers, members.present, self.clock)
         self.administration = Administration(
-            overview=self._rebalancing_overview,
-            stops=StopClaims(peers, members.present, self.clock),
+            rebalancing=self._rebalancing_overview,
+            stop_advisor=StopAdvisor(
+                members, peers, self.buckets, stops, lambda: self.batches.routes.inputs.topology
+            ),
             members=members,
-            about=self.about,
+            documents=self.about,
             peers=peers,
             buckets=self.buckets,
             hints=self.hints,
-            exchange=self.anti_entropy,
+            anti_entropy=self.anti_entropy,
             wait_hints=self.handoff.wait,
             sync_layout=self.cluster_state.sync_layout,
             demoted=self.takeover.reasons,
-            topology=lambda: self.batches.routes.inputs.topology,
             cut_sites=partial(cut_sites, self.config.slow_links),
             timeout_ms=timeout_ms,
         )

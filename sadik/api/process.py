@@ -202,7 +202,7 @@ async def assemble(
             events=events,
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
             cluster_port=resp.cluster,
-            full_quotas=quotas.full,
+            full_quotas=quotas.full_quotas,
             file_access=file_access if isinstance(files, SystemFiles) else None,
         )
         whole_node.serve(node.administration, node.about, registry)

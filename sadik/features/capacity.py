@@ -39,6 +39,7 @@ _Gain = tuple[NodeId, float, float]
 
 def memory_for(engine: str, records: float, size: float) -> float:
     """Return the peak extra memory of a node that receives ``records`` records of ``size`` bytes."""
+    # A plug-in engine's memory per record is unknown, so the estimate is no upper bound for it.
     stored = {"log": INDEX_BYTES * records, "memory": _OBJECT_BYTES * records + size}.get(engine, 0)
     # A page is held as a frame and as decoded records. The heap keeps a part of that memory afterwards.
     return stored + min(2 * size, _BUFFERS_BYTES_MAX)
@@ -67,8 +68,9 @@ def layout_shortages(
 
     Args:
         usages: The usage of each process. Missing nodes are not checked.
-        together: The single-partition buckets, each with its data by process. All data of such a bucket is
-            charged to the new replicas of its partition. Other data is estimated from the mean per partition.
+        together: The single-partition buckets, each with its data on the processes of ``usages``. All data of
+            such a bucket is charged to the new replicas of its partition. Other data is estimated from the
+            mean per partition.
     """
     # Each process's data without the single-partition buckets, which would distort the mean per partition.
     spread = {name: usage.data for name, usage in usages.items()}
@@ -85,7 +87,8 @@ def layout_shortages(
         # Each replica has the whole bucket, so the largest copy is its size.
         records, size = max(amounts.values(), default=Amount(0, 0))
         gains += [(name, _SINGLE_PARTITION_FACTOR * records, size) for name in sorted(after - before)]
-    held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
+    partition_counts, _ = plan.before.held()
+    held = dict(zip(plan.before.names, partition_counts.tolist(), strict=True))
     return _shortages(usages, [*gains, *_mean_gains(spread, held, plan.receives)])
 
 
@@ -135,6 +138,7 @@ def _shortages(usages: Mapping[NodeId, Usage], gains: Iterable[_Gain]) -> list[s
     for name, count, size in gains:
         records[node_of(name)] += count
         sizes[node_of(name)] += size
+    # A node's first process has the node's name, so its usage is the one that is checked.
     return [
         f"node {node} {shortage}"
         for node in sorted(records.keys() & usages.keys())

@@ -59,7 +59,7 @@ class ClusterSettings:
         self.summary = TableSummary()
         self._node, self._engine = node, node.engine
         self._settings: dict[str, tuple[int, str]] = {}
-        self._keep(stored_settings([self._engine]).settings)
+        self._adopt(stored_settings([self._engine]).settings)
         # Older versions of Sadik push their changes with this message.
         node.peers.serve(Kind.SETTINGS, lambda peer, table: bytes((self.merge(table),)))
         node.members.share(self)
@@ -67,26 +67,36 @@ class ClusterSettings:
 
     def get(self, name: str) -> str:
         """Return the value of a setting; empty if it has never been set."""
-        return self._settings.get(name, (0, ""))[1]
+        _, value = self._settings.get(name, (0, ""))
+        return value
 
     async def change(self, name: str, value: str) -> None:
-        """Change a setting here and on all connected nodes. Gossip informs those that do not answer."""
+        """Change a setting here and on all connected nodes. Gossip informs those that do not answer.
+
+        The caller validates the name and the value. ``_Value`` limits the length only when a table is
+        decoded, so a longer value would be rejected by all peers, and at the next start.
+        """
         async with self._node.members.changing(self, name.encode()):
             # The change must win over the value that it replaces, even if that came from a faster clock.
-            changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
-            await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
+            last_changed_ms, _ = self._settings.get(name, (0, ""))
+            changed_ms = max(self._node.clock.wall_ms(), last_changed_ms + 1)
+            await self._node.sync.secure(self._persist(self._settings | {name: (changed_ms, value)}))
 
     async def add_missing(self, values: Mapping[str, str]) -> list[str]:
-        """Add the unset settings, with timestamp 0 so that any change wins. Returns their names."""
+        """Add the unset settings, with timestamp 0 so that any change wins. Returns their names.
+
+        Args:
+            values: Settings from ``decode_settings``, which has validated them.
+        """
         missing = {name: (0, value) for name, value in values.items() if name not in self._settings}
         if len(self._settings | missing) > _SETTINGS_MAX:
             raise LimitReached(f"too many cluster settings: the limit is {_SETTINGS_MAX}")
         if missing:
-            await self._node.sync.secure(self._store(self._settings | missing))
+            await self._node.sync.secure(self._persist(self._settings | missing))
         return [*missing]
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
-        """The whole table, for ``merge`` on another node."""
+        """Encode the table for ``merge`` on another node. It is small, so ``keys`` is ignored."""
         return encode(SharedSettings(self._settings))
 
     def merge(self, data: bytes) -> bool:
@@ -100,17 +110,17 @@ class ClusterSettings:
         if len(self._settings | newer) > _SETTINGS_MAX:
             raise ProtocolError(f"the merged settings table would have more than {_SETTINGS_MAX} settings")
         if newer:
-            self._store(self._settings | newer)
+            self._persist(self._settings | newer)
         return bool(newer)
 
-    def _store(self, settings: dict[str, tuple[int, str]]) -> int:
+    def _persist(self, settings: dict[str, tuple[int, str]]) -> int:
         """Persist a new table, and notify the listeners. Returns the engine's ticket for fsync."""
         ticket = self._engine.system_put(_RECORD, encode(SharedSettings(settings)))
-        self._keep(settings)
+        self._adopt(settings)
         self.on_change()
         return ticket
 
-    def _keep(self, settings: dict[str, tuple[int, str]]) -> None:
+    def _adopt(self, settings: dict[str, tuple[int, str]]) -> None:
         """Adopt a table in memory, and update the summary that gossip compares."""
         self._settings = settings
         for name, setting in settings.items():

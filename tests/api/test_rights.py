@@ -245,7 +245,7 @@ def test_scripts_learn_what_their_user_may_do() -> None:
 
 def expected(user: User, right: Permission, bucket: bytes) -> bool:
     """The same said once more, without the code that decides."""
-    if right in (Permission.STRANGER, Permission.ANYONE):
+    if right in (Permission.PUBLIC, Permission.AUTHENTICATED):
         return True
     if right in (Permission.READ_ALL, Permission.WRITE_ALL, Permission.OPERATE):
         return right is Permission.READ_ALL and user.name == "auditor"
@@ -305,7 +305,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
                             answer = await client.request(method, target, headers, body)
                             await client.close()
                             right = route.methods[method]
-                            if right is Permission.STRANGER:
+                            if right is Permission.PUBLIC:
                                 assert answer.status < 400 or answer.status == 503
                             elif name == "stranger":
                                 assert answer.status == 401, (method, target)

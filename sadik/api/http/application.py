@@ -100,13 +100,13 @@ class Application:
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
         """Authenticate and authorize a request, and return its user. Raises ``ProblemError`` (401, 403)."""
         # ``_check_request`` refuses methods that the route does not take.
-        needed = target.route.methods.get(request.method, Permission.ANYONE)
+        needed = target.route.methods.get(request.method, Permission.AUTHENTICATED)
         if target.bucket.startswith(SPARE_PREFIX):
             # An operator may export and remove a spare bucket that a restore has created.
             needed = Permission.OPERATE
             if (request.method, target.route) not in _SPARE_REQUESTS:
                 refuse_spare(target.bucket)
-        is_open = needed is Permission.STRANGER or (target.route is Route.INDEX and is_browser(request))
+        is_open = needed is Permission.PUBLIC or (target.route is Route.INDEX and is_browser(request))
         if is_open or not self._logins.is_required:
             return OPERATOR
         user = await self._log_in(request)

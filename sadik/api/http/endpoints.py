@@ -42,7 +42,7 @@ from sadik.api.traces import TraceOrder, TracePiece
 from sadik.features.access.permissions import Permission
 from sadik.features.backups.config_restore import RestoredConfig
 
-STRANGER, ANYONE, READ_ALL = Permission.STRANGER, Permission.ANYONE, Permission.READ_ALL
+PUBLIC, AUTHENTICATED, READ_ALL = Permission.PUBLIC, Permission.AUTHENTICATED, Permission.READ_ALL
 READ, WRITE, ADMIN, OPERATE = Permission.READ, Permission.WRITE, Permission.ADMIN, Permission.OPERATE
 
 _PLAIN: Final = Policy()
@@ -131,7 +131,7 @@ class Route(Enum):
 
     # Buckets.
     BUCKETS = ("/v1/buckets", _BUCKETS,
-        Endpoint("GET", ANYONE, NO_BODY, Json(keys.BucketList), bucket_routes.list_buckets,
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(keys.BucketList), bucket_routes.list_buckets,
                  "bucketListOfListBuckets", (503,)))
     BUCKET = ("/v1/buckets/{bucket}", _BUCKETS,
         Endpoint("GET", READ, NO_BODY, RawJson(keys.BucketProperties), bucket_routes.properties,
@@ -148,7 +148,7 @@ class Route(Enum):
 
     # Reports and operator commands.
     STATUS = ("/v1/status", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(Facts), node_routes.status, "factsOfFactsOfThisNode"))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(Facts), node_routes.status, "factsOfFactsOfThisNode"))
     OVERVIEW = ("/v1/overview", _PLAIN,
         Endpoint("GET", READ_ALL, NO_BODY, Json(overview.Overview), operator.overview,
                  "readOverview", (404, 503)))
@@ -156,20 +156,22 @@ class Route(Enum):
         Endpoint("GET", READ_ALL, NO_BODY, Json(overview.History), operator.history,
                  "readHistory", (404, 503)))
     CAN_STOP = ("/v1/can-stop", _WITH_QUERY,
-        Endpoint("GET", ANYONE, NO_BODY, Json(cluster.CanStop, "It may be stopped."), operator.can_stop,
-                 "canStop", (404, 503), parameters.CAN_STOP))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(cluster.CanStop, "It may be stopped."),
+                 operator.can_stop, "canStop", (404, 503), parameters.CAN_STOP))
     MEMBERS = ("/v1/members", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(cluster.Members), operator.members,
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(cluster.Members), operator.members,
                  "readMembers", (404, 503)))
     REMOVE = ("/v1/members/remove", _PLAIN,
         Endpoint("POST", OPERATE, Body(operator.Removal), Json(cluster.Members), operator.remove_member,
                  "removeMember", (404, 409, 503)))
     LAYOUT = ("/v1/layout", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(layout.Layout), operator.layout, "readLayout", (404, 503)))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(layout.Layout), operator.layout,
+                 "readLayout", (404, 503)))
     TOKENS = ("/v1/layout/tokens", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(layout.Tokens), operator.tokens, "readTokens", (404, 503)))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(layout.Tokens), operator.tokens,
+                 "readTokens", (404, 503)))
     PLAN = ("/v1/layout/plan", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(layout.Plan), operator.plan, "readPlan", (404, 503)))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(layout.Plan), operator.plan, "readPlan", (404, 503)))
     STAGE = ("/v1/layout/stage", _WITH_QUERY,
         Endpoint("POST", OPERATE, Body(operator.Change), Json(layout.Plan), operator.stage,
                  "stageChange", (404, 503)),
@@ -182,16 +184,16 @@ class Route(Enum):
         Endpoint("POST", OPERATE, Body(operator.CommitOrder), Json(layout.Layout), operator.commit,
                  "commitLayout", (404, 409, 503)))
     MOVES = ("/v1/moves", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(cluster.Moves), operator.moves, "readMoves", (404, 503)),
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(cluster.Moves), operator.moves, "readMoves", (404, 503)),
         Endpoint("POST", OPERATE, Body(operator.MovesOrder), Json(cluster.Moves), operator.limit_moves,
                  "limitMoves", (404, 503)))
     HINTS = ("/v1/hints", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(cluster.Hints), operator.hints, "readHints", (404, 503)))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(cluster.Hints), operator.hints, "readHints", (404, 503)))
     HINTS_WAIT = ("/v1/hints/wait", _PLAIN,
         Endpoint("POST", OPERATE, Body(operator.WaitOrder), Json(cluster.Hints), operator.wait_for_hints,
                  "waitForHints", (404, 503)))
     REPAIR = ("/v1/repair", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, Json(cluster.RepairStatus), operator.repair_status,
+        Endpoint("GET", AUTHENTICATED, NO_BODY, Json(cluster.RepairStatus), operator.repair_status,
                  "readRepair", (404, 503)),
         Endpoint("POST", OPERATE, Body(operator.RepairOrder), Json(cluster.RepairStatus), operator.repair,
                  "repair", (404, 503)))
@@ -238,21 +240,21 @@ class Route(Enum):
 
     # Probes, metrics and the dashboard.
     HEALTH = ("/health", _PROBE,
-        Endpoint("GET", STRANGER, NO_BODY, Json(State), node_routes.health,
+        Endpoint("GET", PUBLIC, NO_BODY, Json(State), node_routes.health,
                  "stateOfWhetherTheProcessLives"))
     READY = ("/ready", _PROBE,
-        Endpoint("GET", STRANGER, NO_BODY, Json(State), node_routes.ready,
+        Endpoint("GET", PUBLIC, NO_BODY, Json(State), node_routes.ready,
                  "stateOfWhetherRequestsCanBeServed", (503,)))
     METRICS = ("/metrics", _PROBE,
-        Endpoint("GET", ANYONE, NO_BODY, responses.METRICS, node_routes.metrics,
+        Endpoint("GET", AUTHENTICATED, NO_BODY, responses.METRICS, node_routes.metrics,
                  "textMetricsForPrometheus"))
     OPENAPI = ("/openapi.json", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, RawJson(Facts), node_routes.openapi, "factsOfThisDocument"))
+        Endpoint("GET", AUTHENTICATED, NO_BODY, RawJson(Facts), node_routes.openapi, "factsOfThisDocument"))
     INDEX = ("/", _PLAIN,
-        Endpoint("GET", ANYONE, NO_BODY, responses.START_PAGE, node_routes.start_page,
+        Endpoint("GET", AUTHENTICATED, NO_BODY, responses.START_PAGE, node_routes.start_page,
                  "textTheDashboardForTextForOthers"))
     DASHBOARD = ("/dashboard/{file}", _PLAIN,
-        Endpoint("GET", STRANGER, NO_BODY, responses.DASHBOARD_FILE, node_routes.dashboard_file,
+        Endpoint("GET", PUBLIC, NO_BODY, responses.DASHBOARD_FILE, node_routes.dashboard_file,
                  "readFile", (404, 412)))
     # fmt: on
 

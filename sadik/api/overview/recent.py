@@ -95,7 +95,7 @@ class CounterSampler:
     def sample(self) -> None:
         """Take a sample of the counters."""
         now_ns, times = self._clock.monotonic_ns(), os.times()
-        self._quorums.last_hour.look(now_ns)
+        self._quorums.last_hour.sample(now_ns)
         totals = [0] * (len(SECONDS) + 1)
         for histogram in self._requests():
             totals = [total + count for total, count in zip(totals, histogram.counts, strict=True)]

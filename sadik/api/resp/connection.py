@@ -268,7 +268,7 @@ class RespConnection(asyncio.BaseProtocol):
         )
         self.buffer.authenticated = session.authenticated
         is_full = allowance is not None and allowance.is_full
-        self.buffer.reads_only = level < Level.WRITE or is_full or self.server.events.of_fast_writes
+        self.buffer.reads_only = level < Level.WRITE or is_full or self.server.events.has_fast_write_events
         self.buffer.resp3 = session.protocol == 3
         self.buffer.prefix = bytes([len(session.bucket)]) + session.bucket
         self.update_buffer()

@@ -29,7 +29,7 @@ def container(
     helper = partial(_help, name, subcommands)
     row = Command(
         *(f"{name}|help", 2, _HELP_FLAGS, 0, 0, 0, group, since, "Lists the subcommands.", helper),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     )
     return Command(
         name,
@@ -43,7 +43,7 @@ def container(
         summary,
         handler,
         (*subcommands, row),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     )
 
 

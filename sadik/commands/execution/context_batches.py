@@ -39,7 +39,10 @@ class ContextBatches:
         node, jobs = self._server.node, [job for part in stage.values() for job in part]
         session = pipeline.session
         needs_handlers = (
-            pipeline.is_ordered or session.from_node or session.tracker is not None or node.events.of_commands
+            pipeline.is_ordered
+            or session.from_node
+            or session.tracker is not None
+            or node.events.has_command_events
         )
         if (
             needs_handlers

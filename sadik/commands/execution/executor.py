@@ -165,7 +165,7 @@ class Executor:
 
     def _order_events(self, job: Job) -> None:
         """Route a blind write that emits events to its key's coordinator, so that one node orders them."""
-        if job.writes and self._services.events.of_fast_writes:
+        if job.writes and self._services.events.has_fast_write_events:
             job.need = COORDINATOR
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
@@ -498,7 +498,7 @@ class Executor:
                 call = Call(self._server, pipeline, pipeline.session, None, job, job)
                 handler, has_events = (
                     job.command.awaited or run_in_parts,
-                    self._services.events.of_commands,
+                    self._services.events.has_command_events,
                 )
                 begun_ns = monotonic_ns(self._clock)
                 job.finish(await (run_composed(call, handler) if has_events else handler(call)))

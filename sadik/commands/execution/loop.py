@@ -104,7 +104,7 @@ class TransactionLoop:
         self._is_deadline_extended = self._is_ended = self._has_authors = self._has_messages = False
         self._is_update = self._has_polled = False
         self._ordered: OrderedCommit | None = None
-        self._has_events = services.events.of_commands
+        self._has_events = services.events.has_command_events
 
     def start(self) -> None:
         deadline_ns = self._batches.deadline_ns(self._options)

@@ -397,18 +397,18 @@ ROWS: Final = (
             "Shows which nodes hold each partition.",
             layout,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("sadik.quorum", -1, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
         "Sets this connection's quorums.",
         quorum,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("sadik.use", 2, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
         "Selects a bucket by name.",
         use,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
 )

@@ -284,17 +284,27 @@ _GROUP: Final = "transactions"
 
 ROWS: Final = (
     Command(
-        "multi", 1, _FLAGS, 0, 0, 0, _GROUP, "1.2.0", "Begins a transaction.", multi, right=Permission.ANYONE
+        "multi",
+        1,
+        _FLAGS,
+        0,
+        0,
+        0,
+        _GROUP,
+        "1.2.0",
+        "Begins a transaction.",
+        multi,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("exec", 1, ("noscript", "loading", "stale"), 0, 0, 0, _GROUP, "1.2.0", "Runs a transaction."),
         run_as_one_step,
         awaited=run_in_order,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("discard", 1, _FLAGS, 0, 0, 0, _GROUP, "2.0.0", "Discards a transaction.", discard),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("sadik.exec", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),

@@ -247,7 +247,7 @@ ROWS: Final = (
     WATCH,
     Command(
         *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Stops watching all keys.", unwatch),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("sadik.guard", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),

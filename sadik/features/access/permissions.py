@@ -38,10 +38,10 @@ class Permission(Enum):
         everywhere: The level is required on all buckets.
     """
 
-    STRANGER = ("be here", Level.NONE, False)
+    PUBLIC = ("connect", Level.NONE, False)
     """Requires nothing, not even a log-in."""
-    ANYONE = ("log in", Level.NONE, False)
-    """Requires a log-in, but no access to any bucket."""
+    AUTHENTICATED = ("log in", Level.NONE, False)
+    """Requires a log-in, but no access to any bucket. The interfaces check that, and not ``may``."""
     READ = ("read", Level.READ, False)
     WRITE = ("write", Level.WRITE, False)
     ADMIN = ("administer", Level.ADMIN, False)
@@ -68,7 +68,6 @@ class User:
 
     def __init__(self, name: str, grants: Iterable[tuple[bytes, Level]]) -> None:
         self.name = name
-        self.everywhere = Level.NONE
         self._names: dict[bytes, Level] = {}
         self._prefixes: dict[bytes, Level] = {}
         for pattern, level in grants:
@@ -79,7 +78,7 @@ class User:
         self.everywhere = self._prefixes.get(b"", Level.NONE)
 
     def level(self, bucket: bytes) -> Level:
-        """Return the user's level on a bucket. Spare buckets hold another bucket's keys, so get none."""
+        """Return the user's level on a bucket. No user has access to a spare bucket."""
         if bucket.startswith(SPARE_PREFIX):
             return Level.NONE
         level = max(self.everywhere, self._names.get(bucket, Level.NONE))
@@ -89,16 +88,14 @@ class User:
         return level
 
     def may(self, permission: Permission, bucket: bytes = b"") -> bool:
-        """Whether the user has a permission. ``bucket`` is ignored for cluster-wide permissions."""
+        """Return True if the user has a permission. ``bucket`` is ignored for cluster-wide permissions."""
         return (self.everywhere if permission.everywhere else self.level(bucket)) >= permission.level
 
     def refusal(self, permission: Permission, bucket: bytes) -> str:
         """Return the error message for a permission that the user lacks."""
-        what = (
-            permission.text
-            if permission.everywhere
-            else f"{permission.text} bucket '{bucket.decode('latin-1')}'"
-        )
+        what = permission.text
+        if not permission.everywhere:
+            what += f" bucket '{bucket.decode('latin-1')}'"
         return f"user '{self.name}' may not {what}"
 
 

@@ -32,17 +32,17 @@ from sadik.ids import NodeId
 from sadik.metrics.registry import Registry
 from sadik.node.background import BackgroundJob
 from sadik.node.buckets.properties import evicts_only_volatile
-from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from sadik.node.node import Node
 from sadik.node.throttle import Throttle
 
 log = logging.getLogger("sadik.quotas")
 
 _VOLATILE_SLACK: Final = 1.25
-"""A cache that evicts only keys with a TTL has none of them left if it is this far above its limit."""
+"""A cache that evicts only keys with a TTL is full at this multiple of its limit: it has run out of them."""
 EXCHANGE_S: Final = 1.0
 """The interval between two usage messages to the other nodes."""
-_SHARE_MIN: Final = 0.5
+_TIME_SHARE_MIN: Final = 0.5
 """The minimum share of time for the usage exchange. It is high, because limits matter most under load."""
 _REFILL_S: Final = 0.1
 """An exhausted quota refills for this long before requests pass again, because tiny batches are costly."""
@@ -82,6 +82,13 @@ def fair_share(limit: float, other_demands: Iterable[float]) -> float:
             return equal
         remaining -= demand
     return remaining
+
+
+def _slack_of(properties: BucketProperties) -> float:
+    """Return a bucket's ``Quota.slack``."""
+    if evicts_only_volatile(properties):
+        return _VOLATILE_SLACK
+    return math.inf if properties.evict else 1.0
 
 
 class Quota:
@@ -130,7 +137,7 @@ class Quota:
         # The token bucket starts full, because `left` caps this at its capacity.
         self._tokens = math.inf
         self._refilled_ns = now_ns
-        # Set when the tokens run out. Requests then wait until `_REFILL_S` worth of them is back.
+        # Set when the tokens run out. Requests are then rejected until `_REFILL_S` worth of them is back.
         self._is_exhausted = False
 
     @property
@@ -153,18 +160,18 @@ class Quota:
         """The number of tokens that must be available before a request passes."""
         return max(self.share * _REFILL_S, 1.0) if self._is_exhausted else 1.0
 
-    def take(self, count: int) -> None:
+    def charge(self, count: int) -> None:
         """Charge ``count`` requests to the token bucket, whose balance may become negative."""
         self.asked += count
         self._tokens -= count
         self._is_exhausted |= self._tokens < 1.0
 
-    def full(self) -> QuotaReached:
+    def full_error(self) -> QuotaReached:
         """Return the error for a write that is rejected because the limit on bytes is reached."""
         text = f"{self.what} '{self.name}' holds {self.held} of {self.bytes_max} bytes"
         return QuotaReached(f"{text}; delete keys to free space")
 
-    def throttled(self) -> TooManyRequests:
+    def rate_error(self) -> TooManyRequests:
         """Return the error for a rate-limited request, with the time after which to retry."""
         # The tokens may have been refilled since the check that failed.
         wait_ms = max(math.ceil((self._tokens_needed - self._tokens) / self.share * 1000), 1)
@@ -192,7 +199,7 @@ class Allowance:
 
     @property
     def is_full(self) -> bool:
-        """Whether a limit on bytes is reached, so that writes that add data are refused."""
+        """True if a limit on bytes is reached, so that writes that add data are refused."""
         return any(quota.is_full for quota in self._quotas)
 
     def room(self) -> int:
@@ -221,14 +228,14 @@ class Allowance:
         full = next((quota for quota in self._quotas if quota.is_full), None) if grows else None
         if full is not None:
             self._count(full, "bytes", count)
-            raise full.full()
+            raise full.full_error()
         if not self.room():
             raise self.refuse(count)
 
     def charge(self, count: int) -> None:
         """Charge admitted requests to the quotas."""
         for quota in self._rate_limited:
-            quota.take(count)
+            quota.charge(count)
 
     def refuse(self, count: int) -> TooManyRequests:
         """Record rate-limited requests in the demand and in the metrics, and return their error."""
@@ -237,7 +244,7 @@ class Allowance:
         now_ns = self._clock.monotonic_ns()
         exhausted = min(self._rate_limited, key=lambda quota: quota.left(now_ns))
         self._count(exhausted, "requests", count)
-        return exhausted.throttled()
+        return exhausted.rate_error()
 
 
 class Quotas:
@@ -273,10 +280,10 @@ class Quotas:
 
     @property
     def exist(self) -> bool:
-        """Whether any user or bucket has a limit."""
+        """True if any user or bucket has a limit."""
         return bool(self._quotas)
 
-    def full(self) -> list[Quota]:
+    def full_quotas(self) -> list[Quota]:
         """Return the quotas whose limit on bytes is reached."""
         return [quota for quota in self._quotas.values() if quota.is_full]
 
@@ -295,7 +302,7 @@ class Quotas:
             )
         return self._allowances[cache_key]
 
-    def use(self, key: bytes) -> dict[str, dict[str, int]]:
+    def usage(self, key: bytes) -> dict[str, dict[str, int]]:
         """Return the usage of a user or bucket as of the last usage exchange, for its JSON document."""
         quota = self._quotas.get(key)
         if quota is None:
@@ -307,16 +314,16 @@ class Quotas:
             use["bytes"] = quota.held
         return {"use": use}
 
-    def bucket_use(self, bucket: bytes, user: str) -> dict[str, dict[str, int]]:
+    def bucket_usage(self, bucket: bytes, user: str) -> dict[str, dict[str, int]]:
         """Return the usage of a bucket, plus the bytes that remain in the quota of the requesting user."""
-        document, quota = self.use(b"b" + bucket), self._quotas.get(b"u" + user.encode())
+        document, quota = self.usage(b"b" + bucket), self._quotas.get(b"u" + user.encode())
         if quota is not None and quota.bytes_max:
             document.setdefault("use", {})["user_bytes_left"] = max(0, quota.bytes_max - quota.held)
         return document
 
     def start(self) -> None:
         """Start the job that exchanges usage with the other nodes."""
-        throttle = Throttle(self._node.throttle_controller, share_min=_SHARE_MIN)
+        throttle = Throttle(self._node.throttle_controller, share_min=_TIME_SHARE_MIN)
         self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, throttle))
 
     def exchange(self) -> bool:
@@ -347,28 +354,22 @@ class Quotas:
         changed = False
         for name in names:
             properties = buckets.get(name).properties
-            limits = properties.requests_per_second or 0, properties.bytes_max or 0
-            changed |= self._set(b"b" + name, *limits)
-            if limits[1]:
-                quota = self._quotas[b"b" + name]
-                slack = (
-                    _VOLATILE_SLACK
-                    if evicts_only_volatile(properties)
-                    else math.inf
-                    if properties.evict
-                    else 1.0
-                )
+            bytes_max = properties.bytes_max or 0
+            changed |= self._set(b"b" + name, properties.requests_per_second or 0, bytes_max)
+            if bytes_max:
+                quota, slack = self._quotas[b"b" + name], _slack_of(properties)
                 changed |= quota.slack != slack
-                quota.buckets[name], quota.slack = None, slack
+                quota.slack = slack
+                quota.buckets[name] = None
         # A new bucket may match the patterns of a user whose own record has not changed.
         for quota in self._quotas.values():
             if quota.what == "user" and quota.bytes_max:
                 self._add_buckets(quota, names)
         for key in user_names:
             account = users.account(key.decode())
-            limits = (account.requests_per_second, account.bytes_max) if account is not None else (0, 0)
-            changed |= self._set(b"u" + key, *limits)
-            if limits[1]:
+            requests_max, bytes_max = (account.requests_per_second, account.bytes_max) if account else (0, 0)
+            changed |= self._set(b"u" + key, requests_max, bytes_max)
+            if bytes_max:
                 self._quotas[b"u" + key].buckets.clear()
                 self._add_buckets(self._quotas[b"u" + key], buckets.names())
         return changed
@@ -414,7 +415,8 @@ class Quotas:
                     if name not in bytes_here:
                         bytes_here[name] = self._bytes_of(name)
                 held[key] = sum(map(bytes_here.__getitem__, quota.buckets))
-        reported = self._stored_bytes.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
+        is_full_report = self._exchanges % _FULL_REPORT_EVERY == 0
+        reported = {} if is_full_report else self._stored_bytes.get(self._me, {})
         changed = {key: count for key, count in held.items() if reported.get(key) != count}
         self._stored_bytes[self._me] = held
         if wanted or changed:
@@ -449,25 +451,27 @@ class Quotas:
                 if quota.held and len(known) < len(holders):
                     # Some nodes have not reported yet, so extrapolate from the nodes that have.
                     quota.held = round(
-                        quota.held / self._replica_share_of(quota, [holders[node] for node in known])
+                        quota.held / self._replica_fraction_of(quota, [holders[node] for node in known])
                     )
                 changed |= quota.is_full != was_full
         return changed
 
-    def _replica_share_of(self, quota: Quota, numbers: Sequence[int]) -> float:
+    def _replica_fraction_of(self, quota: Quota, numbers: Sequence[int]) -> float:
         """Return the largest fraction of any key's replicas that is on the nodes ``numbers``; 1 if none.
 
         An average would overstate the usage of buckets that live on these nodes, and reject their writes.
         """
-        view, share = self._node.members.view, 0.0
+        view = self._node.members.view
+        fraction = 0.0
+        # Buckets with equal properties are taken together, so this ignores a change of N in progress.
         for properties in {self._node.buckets.get(name).properties for name in quota.buckets}:
             targets = view.targets(properties.n)
             counts = targets.primaries_among(numbers)
             replica_count = (
                 counts[(properties.partition or 0) % len(counts)] if properties.together else counts.max()
             )
-            share = max(share, int(replica_count) / max(1, targets.n))
-        return share or 1.0
+            fraction = max(fraction, int(replica_count) / max(1, targets.n))
+        return fraction or 1.0
 
     def _remote_demands(self, key: bytes) -> list[int]:
         """Return the recently reported demands of the other nodes for one quota."""

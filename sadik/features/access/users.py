@@ -5,8 +5,8 @@ of a user merge field by field, using a timestamp per field (``members/metadata.
 removing a user sets all fields at once, and begins a new incarnation of the record. A removed user stays as a
 tombstone, because nodes that were down must learn of the removal.
 
-``Account`` is the stored record, and ``User`` (``permissions.py``) is the form in which permissions are
-checked. Gossip calls ``UserRegistry.export`` and ``UserRegistry.merge``.
+``Account`` is a user's data, ``_AccountRecord`` is its stored form, and ``User`` (``permissions.py``) is the
+form in which permissions are checked. Gossip calls ``UserRegistry.export`` and ``UserRegistry.merge``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import asdict, replace
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
@@ -38,11 +38,12 @@ _CREDENTIAL_BYTES_MAX: Final = 256
 
 
 class Account(msgspec.Struct, frozen=True, array_like=True):
-    """The stored record of a user. New fields come last and have defaults.
+    """The data of a user. A new field also goes into ``_AccountRecord`` and ``_compared``.
 
     Attributes:
         stamp: The timestamp of the latest change.
-        password, token: Their hashes (``api/logins.py``); empty for none.
+        password, token: Their hashes (``api/logins.py``); empty for none. A node generates each token at
+            random, so no two users have the same one.
         read, write, admin: Names of buckets, or prefixes that end in ``*``.
         requests_per_second, bytes_max: The user's limits in the cluster (``quotas.py``); 0 for no limit.
     """
@@ -64,13 +65,30 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
         return User(self.name, [(pattern, level) for patterns, level in grants for pattern in patterns])
 
 
-class _AccountRecord(Account, frozen=True, array_like=True):
-    """A record on disk and in gossip. Older versions of Sadik neither store nor send ``timestamps``."""
+class _AccountRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A user on disk and in gossip. This is an array, so new fields come after ``timestamps``, with defaults.
 
+    Older versions of Sadik neither store nor send ``timestamps``.
+    """
+
+    name: str
+    stamp: int
+    password: bytes = b""
+    token: bytes = b""
+    read: tuple[bytes, ...] = ()
+    write: tuple[bytes, ...] = ()
+    admin: tuple[bytes, ...] = ()
+    removed: bool = False
+    requests_per_second: int = 0
+    bytes_max: int = 0
     timestamps: FieldTimestamps | None = None
 
+    @classmethod
+    def of(cls, account: Account, timestamps: FieldTimestamps) -> _AccountRecord:
+        return cls(**asdict(account), timestamps=timestamps)
+
     def account(self) -> Account:
-        return Account(*astuple(self)[:-1])
+        return Account(**{name: getattr(self, name) for name in Account.__struct_fields__})
 
     def field_timestamps(self) -> FieldTimestamps:
         return timestamps_or_whole(self.timestamps, self.stamp, is_removed=self.removed)
@@ -110,12 +128,12 @@ def decode_accounts(data: bytes) -> list[Account]:
 
 def _decode_records(data: bytes) -> list[_AccountRecord]:
     try:
-        accounts = _DECODER.decode(data)
-        for account in accounts:
-            check_account(account)
+        records = _DECODER.decode(data)
+        for record in records:
+            check_account(record.account())
     except (*DECODE_ERRORS, InvalidRequest) as error:
         raise ProtocolError(f"invalid user table: {error}") from None
-    return accounts
+    return records
 
 
 class UserRegistry:
@@ -140,7 +158,7 @@ class UserRegistry:
             if name.startswith(_PREFIX):
                 with reading(self.name):
                     record = msgspec.msgpack.decode(value, type=_AccountRecord)
-                    check_account(record)
+                    check_account(record.account())
                 self._timestamps[record.name] = record.field_timestamps()
                 self._index_account(record.account())
 
@@ -150,7 +168,7 @@ class UserRegistry:
         return None if account is None or account.removed else account
 
     def knows(self, name: str) -> bool:
-        """Whether a user exists, or was removed."""
+        """Return True if a user exists, or was removed."""
         return name in self._accounts
 
     def accounts(self) -> list[Account]:
@@ -166,7 +184,7 @@ class UserRegistry:
         return self._users.get(self._tokens.get(token, ""))
 
     def overruled(self) -> dict[str, tuple[str, ...]]:
-        """Return the permissions that a merge has reset, by user."""
+        """Return by user the permission fields that a merge has emptied to keep within ``GRANTS_MAX``."""
         return {
             name: timestamps.overruled
             for name, timestamps in self._timestamps.items()
@@ -210,8 +228,8 @@ class UserRegistry:
         return self._export
 
     def _encode(self, names: Iterable[str]) -> bytes:
-        rows = [(*astuple(self._accounts[name]), self._timestamps[name]) for name in sorted(names)]
-        return msgspec.msgpack.encode(rows)
+        records = [_AccountRecord.of(self._accounts[name], self._timestamps[name]) for name in sorted(names)]
+        return msgspec.msgpack.encode(records)
 
     def merge(self, data: bytes) -> bool:
         """Merge the export of another node; True if anything in it was new.
@@ -234,20 +252,20 @@ class UserRegistry:
 
     def _merged(self, record: _AccountRecord) -> tuple[Account, FieldTimestamps]:
         """Merge another node's record with the local one."""
-        remote = record.account(), record.field_timestamps()
+        remote, remote_timestamps = record.account(), record.field_timestamps()
         if record.name not in self._accounts:
-            return remote
-        local = self._accounts[record.name], self._timestamps[record.name]
+            return remote, remote_timestamps
+        local, local_timestamps = self._accounts[record.name], self._timestamps[record.name]
         # An older version has sent no field timestamps, so the newer whole record wins.
         if record.timestamps is None:
-            return remote if _rank(remote[0]) > _rank(local[0]) else local
+            return (remote, remote_timestamps) if _rank(remote) > _rank(local) else (local, local_timestamps)
         timestamp, timestamps, values = merge_versions(
-            _version_of(*local), _version_of(*remote), _limit_grants
+            _version_of(local, local_timestamps), _version_of(remote, remote_timestamps), _limit_grants
         )
         return Account(record.name, timestamp, **values), timestamps
 
     def _store(self, account: Account, timestamps: FieldTimestamps) -> int:
-        encoded = msgspec.msgpack.encode((*astuple(account), timestamps))
+        encoded = msgspec.msgpack.encode(_AccountRecord.of(account, timestamps))
         ticket = self._engine.system_put(_PREFIX + account.name.encode(), encoded)
         self._timestamps[account.name] = timestamps
         self._index_account(account)
@@ -266,22 +284,27 @@ class UserRegistry:
             self._users[name] = account.user()
             if account.token:
                 self._tokens[account.token] = name
-        self.summary.put(name.encode(), msgspec.msgpack.encode(_row(account)))
+        self.summary.put(name.encode(), _compared(account))
         self._export = b""
 
 
-def _row(account: Account) -> tuple[object, ...]:
-    """Return the fields that gossip compares by digest. Older versions omit unset limits, too.
+def _compared(account: Account) -> bytes:
+    """Encode the fields that gossip compares by digest.
 
-    Nodes of both versions must compute the same digest for the same user.
+    Nodes of all versions must compute the same digest for the same user. So later fields, such as the limits,
+    are appended only if they are set. The field timestamps are left out, because older versions have none.
     """
-    row = astuple(account)
-    return row if any(row[-len(_LIMITS) :]) else row[: -len(_LIMITS)]
+    credentials = account.password, account.token
+    grants = account.read, account.write, account.admin
+    row: tuple[object, ...] = (account.name, account.stamp, *credentials, *grants, account.removed)
+    if account.requests_per_second or account.bytes_max:
+        row += (account.requests_per_second, account.bytes_max)
+    return msgspec.msgpack.encode(row)
 
 
 def _rank(account: Account) -> tuple[int, bytes]:
     """Return the sort key of a version of a user: its timestamp, then its encoding to break ties."""
-    return account.stamp, msgspec.msgpack.encode(_row(account))
+    return account.stamp, _compared(account)
 
 
 def _version_of(account: Account, timestamps: FieldTimestamps) -> RecordVersion:

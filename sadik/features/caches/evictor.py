@@ -399,7 +399,9 @@ class Evictor(BackgroundWorker):
             float(is_replica.mean()), 0.0 if is_rebalanced else cache.partition_fraction
         )
         # A node on the minority side of a network partition would evict keys that are hot on the other side.
-        takes_writes = is_replica.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
+        takes_writes = (
+            is_replica.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).acknowledged_min
+        )
         cache.evicting_replicas = min(targets.n, sum(view.up)) if takes_writes else 0
         share = min(
             cache.memory_cap,

@@ -66,7 +66,7 @@ class Exclusions:
         With W=1 the dropped copy could be the only one of a write. With N=2 no second copy would remain.
         """
         n = self._core.routing.effective_n(bucket.name)
-        keeps_two_copies = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
+        keeps_two_copies = n > 2 and quorum_sizes_of(bucket.properties, None, n).acknowledged_min > 1
         return keeps_two_copies and not evicts_only_volatile(bucket.properties)
 
     def check(self, exclusion: Exclusion) -> None:

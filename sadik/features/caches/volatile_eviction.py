@@ -82,7 +82,9 @@ def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
     Any N - W + 1 primaries include one that has stored the latest acknowledged PERSIST or EXPIRE.
     """
     n = core.routing.effective_n(bucket.name)
-    skippable = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
+    skippable = max(
+        quorum_sizes_of(bucket.properties, None, n).acknowledged_min - 1, core.batches.view.up.count(False)
+    )
     count = max(n // 2 + 1, n - skippable)
     return RequestOptions(r=count, pr=count)
 

@@ -325,7 +325,7 @@ class CollectionReader(Feature):
         has_own_vote = view.me in voters and local.visible.is_whole
         received = 1 if has_own_vote else 0
         # The quorum must include a primary if one is up (``kernels/reference/quorum_rule.py``).
-        live_primaries = selection.live_primaries(targets, partition)
+        live_primaries = selection.live_primaries_of(targets, partition)
         if live_primaries and view.me not in live_primaries:
             need = max(need, received + 1)
             if set(voters).isdisjoint(live_primaries):

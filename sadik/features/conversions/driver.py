@@ -419,7 +419,11 @@ class ConversionDriver:
         ):
             return ()
         # W absent nodes could hold acknowledged writes of a bucket that looks empty.
-        return absent if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).write else ()
+        return (
+            absent
+            if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).acknowledged_min
+            else ()
+        )
 
     def require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
         """Return all members except ``but``, as any may have clients. ``Unavailable`` if one is down."""

@@ -24,7 +24,8 @@ from sadik.node.quorums.options import RequestOptions
 
 _RECORDS_PER_READ: Final = 256
 _READS_MAX: Final = 16
-"""A replica truncates a large reply, so some records need another read."""
+"""The limit on the quorum reads of one group of records. A replica truncates a large reply, so one may not
+suffice."""
 
 
 class ExpiredRecord(NamedTuple):
@@ -79,6 +80,7 @@ class ExpiryChecks(Feature):
             return
 
         def check_again(is_same: bool) -> None:
+            # Equal copies or not, the next run finds the replies in ``copies``.
             asyncio.get_running_loop().call_soon(self._check, bucket, options, records, copies, deadline_ns)
 
         # None means unknown, which is the result after an error or too many reads.
@@ -102,7 +104,7 @@ class ExpiryChecks(Feature):
 
 
 def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
-    """Whether a record has no value and no newer write; None if that is unknown."""
+    """Return True if a record has no value and no newer write; None if that is unknown."""
     try:
         record = transaction.key(expired.key)
         if expired.field is not None:

@@ -26,7 +26,7 @@ from sadik.env.listeners import Listeners
 from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import versions
-from sadik.node.data.items import BucketName, Item, key_bytes
+from sadik.node.data.items import BucketName, Item, key_of
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 
@@ -48,7 +48,8 @@ class ChangeNotice(Packed, array_like=True, frozen=True):
     Attributes:
         keys: For each key, the fingerprints of its new records. They tell one write from another.
         is_gap: Any key of the bucket may have changed.
-        author: If not 0, the notice only says that the client with this id has written these records.
+        author: If not 0, the notice invalidates nothing. It names the client that has written these records,
+            so that the follower can spare that client their invalidations (NOLOOP).
     """
 
     bucket: BucketName
@@ -82,6 +83,7 @@ class ChangeNotices(Feature):
             Endpoint(peers, Kind.FOLLOW, FollowRequest, NoneType, self._on_follow, timeout_ms=FOLLOW_MS),
             lambda node: FollowRequest(sorted(self._wanted)),
             self._on_answer,
+            # A new link follows nothing.
             at_first=FollowRequest([]),
         )
 
@@ -96,12 +98,13 @@ class ChangeNotices(Feature):
         self._set_follower(self._me, self._wanted)
         self._following.refresh()
 
-    def is_confirmed(self) -> bool:
-        """Whether no FOLLOW request is in flight. A reply that comes later causes a gap."""
+    def are_follows_answered(self) -> bool:
+        """Return True if each FOLLOW request has got its reply or has failed. A later reply causes a gap."""
         return not self._following.is_calling
 
     def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
         """Record a replica's reply to FOLLOW. The new buckets had no notices so far, so they get a gap."""
+        # ``StandingRequest`` reports only the calls whose link is still up.
         requested, before = frozenset(request.buckets), self._confirmed[node]
         # After a failure the replica may have either list, so only the buckets in both are certain. The gap
         # is needed even then: the clients may have cached keys whose changes the replica has not reported.
@@ -129,14 +132,14 @@ class ChangeNotices(Feature):
         self._set_follower(node, ())
         self._note_gaps(self._wanted)
 
+    # The replica's side.
+
     def on_tick(self, now_ns: int) -> None:
         """Send a gap to each follower to which a notice could not be sent."""
         gaps, self._gaps = self._gaps, set()
         for node, bucket in sorted(gaps):
             if node in self._followers.get(bucket, ()):
                 self._send(node, ChangeNotice(bucket, {}, is_gap=True))
-
-    # The replica's side.
 
     def _on_follow(self, node: NodeId, request: FollowRequest) -> None:
         self._set_follower(node, set(request.buckets))
@@ -170,11 +173,9 @@ class ChangeNotices(Feature):
     def report(self, bucket: bytes, items: Sequence[Item], author: int = 0) -> None:
         """Notify the followers of a bucket that some records were stored."""
         keys: dict[bytes, list[int]] = {}
-        # A name has one byte of length, the bucket, two bytes of length, and the key. An element's name
-        # continues after that, and is reported as a change of its key.
-        start = len(bucket) + 3
+        # An element is reported as a change of its key.
         for digest, name, stored in items:
-            keys.setdefault(name[start : key_bytes(name)], []).append(versions.fingerprint(digest, stored))
+            keys.setdefault(key_of(name), []).append(versions.fingerprint(digest, stored))
         self._send_all(ChangeNotice(bucket, keys, author=author))
 
     def _send_all(self, notice: ChangeNotice) -> None:

@@ -4,7 +4,12 @@ The node that commits a command publishes ("announces") its events (``commands/m
 and eviction have no command: each replica removes the key on its own. For these, the store's change feed
 calls ``KeyEvents._before_removal`` before it replaces or removes a record. That method decides whether the
 write expires or evicts a key or a hash field, and ``removals.py`` then ensures that only one replica
-announces it.
+announces it:
+
+- The key's coordinator announces it. Before an expiry it lets a read quorum confirm that no replica has a
+  longer TTL (``check``).
+- To announce, a node *claims* the event's id, and *reports* the id to all nodes.
+- The other replicas wait for that report (``wait_for``). Without one, they check and announce it themselves.
 
 An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
@@ -13,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from sadik.env.listeners import Listeners
 from sadik.features.cluster_settings import ClusterSettings
@@ -24,7 +29,7 @@ from sadik.kernels import typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.bucket import SPARE_PREFIX
 from sadik.node.buckets.registry import Bucket
-from sadik.node.data.items import digest_in_bucket, has_value, key_bytes
+from sadik.node.data.items import digest_in_bucket, has_value, key_bytes, key_of
 from sadik.node.data.store import Store
 from sadik.storage.engine import Entry
 
@@ -48,6 +53,13 @@ _EVENTS: Final = {
 }
 """The names of the events of each class."""
 _CLASS_OF: Final = {event: letter for letter, events in _EVENTS.items() for event in events.split()}
+_COMMAND_CLASSES: Final = "g$lshztmn"
+_FAST_WRITE_CLASSES: Final = "g$shzn"
+"""The classes of the events that the writes in ``csrc/redis/resp_fast_path.pxd`` cause. Keep it in step."""
+_REMOVAL_CLASSES: Final = "xeh"
+"""The classes of ``expired``, ``evicted`` and ``hexpired``."""
+_BEFORE_EXPIRY_MS: Final = 0
+"""The time at which ``typed.look`` shows a record as if nothing had expired."""
 _PAGE_FIELDS: Final = 8
 _PAGE_BYTES: Final = 1 << 20
 
@@ -60,14 +72,34 @@ def normal_form(letters: str) -> str:
     return "".join(letter for letter in _ALL + "nKEm" if letter in given).replace(_ALL, "A")
 
 
+class _ExpiredField(NamedTuple):
+    """A field of a hash that the current write removes because it has expired.
+
+    Attributes:
+        entry: The field's record before the write.
+        head_digest, cleared_at: The digest and the clear timestamp of the hash's own record.
+    """
+
+    bucket: Bucket
+    key: bytes
+    entry: Entry
+    expires_at_ms: int
+    head_digest: bytes
+    cleared_at: int
+
+    @property
+    def order(self) -> tuple[int, bytes]:
+        return self.expires_at_ms, self.entry.digest
+
+
 class KeyEvents:
     """Publishes the keyspace notifications of one node.
 
     Attributes:
         classes: The letters of the event classes that are enabled.
-        of_commands: Some enabled events come from commands.
-        of_fast_writes: Some enabled events come from fast-path writes. Kernels create no events, so handlers
-            must run these writes.
+        has_command_events: Some enabled events come from commands.
+        has_fast_write_events: Some enabled events come from fast-path writes. Kernels create no events, so
+            handlers must run these writes.
         publish: Called with a channel, a message, the bucket and key of the event, and the event's id if it
             is an expiry or eviction.
         announcer: Tracks which node has announced an expired or evicted key.
@@ -80,8 +112,8 @@ class KeyEvents:
         self._settings, self._store, self._view = settings, store, view
         self.announcer = announcer
         self._started_ms = store.clock.wall_ms()
-        # By the digest of a hash, the expiry and digest of the last of its fields that the current write
-        # removes as expired.
+        # By the digest of a hash, the greatest ``_ExpiredField.order`` in the current write. After a failed
+        # write it stays until that field or a later one is removed, whose event covers the earlier fields.
         self._last_fields: dict[bytes, tuple[int, bytes]] = {}
         settings.on_change.subscribe(self._on_settings)
         self._on_settings()
@@ -90,9 +122,9 @@ class KeyEvents:
         """Derive the enabled classes from the setting. Without K or E, no event is published."""
         letters = frozenset(self._settings.get(SETTING).replace("A", _ALL))
         self.classes = letters if letters & {"K", "E"} else frozenset()
-        self.of_commands = not self.classes.isdisjoint("g$lshztmn")
-        self.of_fast_writes = not self.classes.isdisjoint("g$shzn")
-        self.announcer.is_on = not self.classes.isdisjoint("xeh")
+        self.has_command_events = not self.classes.isdisjoint(_COMMAND_CLASSES)
+        self.has_fast_write_events = not self.classes.isdisjoint(_FAST_WRITE_CLASSES)
+        self.announcer.is_on = not self.classes.isdisjoint(_REMOVAL_CLASSES)
         self._store.changes.listen_to_ends(self._before_removal if self.announcer.is_on else None)
 
     def announce(self, bucket: bytes, key: bytes, event: str, removal: EventId | None = None) -> None:
@@ -118,103 +150,108 @@ class KeyEvents:
         # ``next_expiry`` is the earliest expiry of any value in the record, or -1 for none.
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
-        bucket, key_end = self._store.buckets.of_record(entry.name), key_bytes(entry.name)
-        key = entry.name[len(bucket.prefix) + 2 : key_end]
-        # A record in another space was flushed, or belongs to a conversion's copy, so no client sees it end.
-        # In a strongly consistent bucket only the leader expires keys, and followers merely store its
-        # deletes.
+        bucket, key = self._store.buckets.of_record(entry.name), key_of(entry.name)
+        # A record in another space was flushed, or belongs to a conversion's copy, so no client sees it. In a
+        # strongly consistent bucket only the leader expires keys, and followers merely store its deletes.
         if not bucket.owns_space(entry.space) or (
             bucket.is_strong and not self.announcer.coordinates(bucket, key)
         ):
             return None
-        # An element's name continues after that of its key.
-        if key_end < len(entry.name):
+        is_element = key_bytes(entry.name) < len(entry.name)
+        if is_element:
             return self._before_field_removal(bucket, key, entry, replacement)
-        # If the key has not expired, only an eviction that leaves it without a value causes an event.
-        if has_value(typed.look(stored, bucket.flushed_at, now_ms)):
-            is_gone = is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms))
-            return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
-        # The key has no value now. Looking at it as of time 0 shows whether an expiry is the reason.
-        before = typed.look(stored, bucket.flushed_at, 0)
-        if not has_value(before) or not self._is_unannounced_expiry(
-            bucket, stored, replacement, before.expires_at_ms
-        ):
+        if not has_value(typed.look(stored, bucket.flushed_at, now_ms)):
+            return self._before_key_expiry(bucket, key, entry, replacement)
+        # The key has not expired, so only an eviction that leaves it without a value causes an event.
+        if is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms)):
+            return partial(self._on_eviction, bucket, key, stored, replacement)
+        return None
+
+    def _before_key_expiry(
+        self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
+    ) -> Callable[[], None] | None:
+        """``_before_removal`` for a key that has no value now, perhaps because it has expired."""
+        stored = entry.value or b""
+        before = typed.look(stored, bucket.flushed_at, _BEFORE_EXPIRY_MS)
+        expiry_ms = before.expires_at_ms
+        if not (has_value(before) and self._is_new_expiry(bucket, stored, replacement, expiry_ms)):
             return None
         may_be_empty = before.kind == typed.HASH and typed.may_expire_fields(stored)
         if may_be_empty and not self._stores_fields(bucket, entry.digest, before.cleared_at):
             # The expiry of the hash's last field has already caused a ``del`` event.
             return None
-        announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
-        event = event_id(bucket.name, key, "expired", before.expires_at_ms)
         removal = Removal(
-            bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce
+            bucket,
+            key,
+            field=None,
+            id=event_id(bucket.name, key, "expired", expiry_ms),
+            time_ms=expiry_ms,
+            timestamp=versions.timestamp_max(stored),
+            announce=partial(self._announce_once, bucket.name, key, "expired", expiry_ms),
         )
         return partial(self._on_expiry, removal, replacement)
 
     def _before_field_removal(
         self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
     ) -> Callable[[], None] | None:
-        """``_before_removal`` for an element: announces ``hexpired``, and ``del`` for the last field."""
-        head_digest, stored, now_ms = (
-            digest_in_bucket(bucket, key),
-            entry.value or b"",
-            self._store.clock.wall_ms(),
-        )
+        """``_before_removal`` for an element, which causes an event only if it is an expired hash field."""
+        stored, now_ms = entry.value or b"", self._store.clock.wall_ms()
+        # The key's own record tells whether the hash still exists, and which fields a delete has hidden.
+        head_digest = digest_in_bucket(bucket, key)
         head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)
-        # The field has expired if it has a value as of time 0, but none now. The key's own record (``head``)
-        # tells whether the hash still exists, and which fields an earlier delete has hidden.
-        before, now = (typed.look(stored, head.cleared_at, at_ms, True) for at_ms in (0, now_ms))
-        if head.kind != typed.HASH or has_value(now) or not has_value(before):
+        before = typed.look(stored, head.cleared_at, _BEFORE_EXPIRY_MS, element=True)
+        now = typed.look(stored, head.cleared_at, now_ms, element=True)
+        has_expired = head.kind == typed.HASH and has_value(before) and not has_value(now)
+        if not (has_expired and self._is_new_expiry(bucket, stored, replacement, before.expires_at_ms)):
             return None
+        field = _ExpiredField(bucket, key, entry, before.expires_at_ms, head_digest, head.cleared_at)
+        self._last_fields[head_digest] = max(field.order, self._last_fields.get(head_digest, field.order))
+        return partial(self._after_field_removal, field, replacement)
 
-        def announce(is_empty: bool) -> None:
-            self._announce_once(bucket.name, key, "hexpired", before.expires_at_ms)
-            if is_empty and not self._stores_fields(bucket, head_digest, head.cleared_at):
-                self._announce_once(bucket.name, key, "del", before.expires_at_ms)
+    def _after_field_removal(self, field: _ExpiredField, replacement: bytes) -> None:
+        # One write may expire several fields. Only the last one is announced, so that ``del`` comes once.
+        if self._last_fields.get(field.head_digest) != field.order:
+            return
+        del self._last_fields[field.head_digest]
+        bucket, name = field.bucket, field.entry.name
+        # Check for remaining fields now, because later writes may expire them before this one is announced.
+        was_last = not self._stores_fields(bucket, field.head_digest, field.cleared_at)
+        removal = Removal(
+            bucket,
+            field.key,
+            # The byte after the key's name is the element's kind.
+            field=name[key_bytes(name) + 1 :],
+            id=event_id(bucket.name, field.key, "hexpired", field.expires_at_ms),
+            time_ms=field.expires_at_ms,
+            timestamp=versions.timestamp_max(field.entry.value or b""),
+            announce=partial(self._announce_field, field, was_last=was_last),
+        )
+        self._on_expiry(removal, replacement)
 
-        def after_write() -> None:
-            # One write may expire several fields. Only the last one is announced, so that ``del`` comes once.
-            if self._last_fields.get(head_digest) == this_field:
-                del self._last_fields[head_digest]
-                # The byte after the key's name is the element's kind.
-                field = entry.name[key_bytes(entry.name) + 1 :]
-                # Check for remaining fields now, because later writes may expire them before this one is
-                # announced.
-                on_confirmed = partial(
-                    announce, not self._stores_fields(bucket, head_digest, head.cleared_at)
-                )
-                event, timestamp = (
-                    event_id(bucket.name, key, "hexpired", this_field[0]),
-                    versions.timestamp_max(stored),
-                )
-                self._on_expiry(
-                    Removal(bucket, key, field, event, this_field[0], timestamp, on_confirmed), replacement
-                )
-
-        if not self._is_unannounced_expiry(bucket, stored, replacement, before.expires_at_ms):
-            return None
-        this_field = before.expires_at_ms, entry.digest
-        self._last_fields[head_digest] = max(this_field, self._last_fields.get(head_digest, this_field))
-        return after_write
+    def _announce_field(self, field: _ExpiredField, *, was_last: bool) -> None:
+        """Announce ``hexpired``, and also ``del`` if the hash has been left empty and still is."""
+        self._announce_once(field.bucket.name, field.key, "hexpired", field.expires_at_ms)
+        if was_last and not self._stores_fields(field.bucket, field.head_digest, field.cleared_at):
+            self._announce_once(field.bucket.name, field.key, "del", field.expires_at_ms)
 
     def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, replacement: bytes) -> None:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
-        timestamp, now_ms = versions.timestamp_max(stored), self._store.clock.wall_ms()
+        announcer, timestamp = self.announcer, versions.timestamp_max(stored)
         announce = partial(self._announce_once, bucket.name, key, "evicted", timestamp)
-        if self.announcer.coordinates(bucket, key) and not self.announcer.defers_to_other_replica(
-            bucket, key
-        ):
+        if announcer.coordinates(bucket, key) and not announcer.defers_to_other_replica(bucket, key):
             announce()
-        else:
-            # The quorum read must not take the eviction's own tombstone for a newer write, so the removal
-            # gets the tombstone's timestamp.
-            event, newest = (
-                event_id(bucket.name, key, "evicted", timestamp),
-                versions.timestamp_max(replacement),
-            )
-            self.announcer.wait_for(
-                Removal(bucket, key, None, event, now_ms, max(timestamp, newest), announce)
-            )
+            return
+        removal = Removal(
+            bucket,
+            key,
+            field=None,
+            id=event_id(bucket.name, key, "evicted", timestamp),
+            time_ms=self._store.clock.wall_ms(),
+            # The quorum read must not take the eviction's own tombstone for a newer write.
+            timestamp=max(timestamp, versions.timestamp_max(replacement)),
+            announce=announce,
+        )
+        announcer.wait_for(removal)
 
     def _on_expiry(self, removal: Removal, replacement: bytes) -> None:
         """Announce an expiry at once, after a quorum read, or after waiting for a report.
@@ -223,61 +260,74 @@ class KeyEvents:
         follow it. So the coordinator announces it without a quorum read, and other replicas drop it. A leader
         and a single node need no read either, because they cannot have missed a TTL extension.
         """
+        announcer, bucket = self.announcer, removal.bucket
+        if bucket.is_strong or self._view().alone:
+            removal.announce()
+            return
+        is_coordinator = announcer.coordinates(bucket, removal.key)
         is_replaced = versions.timestamp_max(replacement) > removal.timestamp
-        if removal.bucket.is_strong or self._view().alone:
-            removal.announce()
-        elif not self.announcer.coordinates(removal.bucket, removal.key):
-            if not is_replaced:
-                self.announcer.wait_for(removal)
-        elif not is_replaced:
-            self.announcer.check(removal)
-        elif not self.announcer.is_per_site(removal.bucket) or self._is_written_by(
-            replacement, *self.announcer.actors_of_site()
-        ):
-            # Do not announce if another site made the write: it may be the last of several TTL extensions
-            # that this node has missed.
-            removal.announce()
+        if is_replaced:
+            # If each site has its own coordinator, a write from another site may be the last of several TTL
+            # extensions that this node has missed.
+            if is_coordinator and (
+                not announcer.is_per_site(bucket)
+                or self._is_written_by(replacement, *announcer.actors_of_site())
+            ):
+                removal.announce()
+        elif is_coordinator:
+            announcer.check(removal)
+        else:
+            announcer.wait_for(removal)
 
     def _is_written_by(self, stored: bytes, *others: int) -> bool:
-        """Whether the newest write of a version set is by this node or by one of the actors ``others``."""
-        writer = max(versions.context(stored), key=lambda entry: entry[1])[0]
-        # An actor writes expiring values under a second, ephemeral id.
+        """Return True if a version set's newest write is by this node or by one of the actors ``others``."""
+        timestamps = dict(versions.context(stored))
+        writer = max(timestamps, key=timestamps.__getitem__)
+        # Each actor has a second id, ``ephemeral``, under which it writes the values that expire.
         return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
 
     def _stores_fields(self, bucket: Bucket, head_digest: bytes, cleared_at: int) -> bool:
-        """Whether a hash has a field that is live, or whose expiry is still to be announced."""
-        (after, last), engine = range_of(head_digest), self._store.engine
+        """Return True if a hash has a field that is live, or whose expiry is still to be announced."""
+        engine = self._store.engine
+        after, last = range_of(head_digest)
         while after < last:
-            # The scan leaves out keys and dead records. The look at time 0 counts expired fields too.
+            # The scan leaves out keys and dead records.
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
             for entry in engine.entries(bytes(page.digests)):
-                if has_value(typed.look(entry.value or b"", cleared_at, 0, True)):
+                if has_value(typed.look(entry.value or b"", cleared_at, _BEFORE_EXPIRY_MS, element=True)):
                     return True
             after = page.last
         return False
 
-    def _is_unannounced_expiry(
-        self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int
-    ) -> bool:
-        """Whether a record really lasted until its expiry, and no other node has announced that before.
+    def _is_new_expiry(self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int) -> bool:
+        """Return True if a record has really expired, and that was not announced before this node started."""
+        return self._lasted_until(expiry_ms, stored, replacement) and expiry_ms >= self._announces_from_ms(
+            bucket
+        )
+
+    def _lasted_until(self, expiry_ms: int, stored: bytes, replacement: bytes) -> bool:
+        """Return False if a write that arrives only now had replaced the record before its expiry."""
+        expires_at = timestamp_at(max(expiry_ms, 0))
+        is_dated_earlier = versions.timestamp_max(stored) < versions.timestamp_max(replacement) < expires_at
+        # This node's own write is happening now, so an earlier timestamp only means that it was backdated.
+        return not is_dated_earlier or self._is_written_by(replacement)
+
+    def _announces_from_ms(self, bucket: Bucket) -> int:
+        """Return the time of the earliest expiry that this node announces.
 
         Other replicas are assumed to have announced the expiries from before this node's start. That does
         not hold for a sole replica, or in a strongly consistent bucket, whose leader announces an expiry when
         it deletes the key for all replicas.
         """
-        is_earlier = (
-            versions.timestamp_max(stored)
-            < versions.timestamp_max(replacement)
-            < timestamp_at(max(expiry_ms, 0))
-        )
-        # The replacement has a timestamp before the expiry. If it is this node's own update, it was only
-        # backdated. Any other write did replace the record before it expired.
-        if is_earlier and not self._is_written_by(replacement):
-            return False
         is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
-        return expiry_ms >= (0 if bucket.is_strong or is_only_replica else self._started_ms)
+        return 0 if bucket.is_strong or is_only_replica else self._started_ms
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, number: int) -> None:
-        """Publish an event unless a node has done so. Repair may bring back a record that expired here."""
-        if self.announcer.claim(removal := event_id(bucket, key, event, number)):
-            self.announce(bucket, key, event, removal)
+        """Publish an event unless a node has done so. Repair may bring back a record that expired here.
+
+        Args:
+            number: ``EventId.number``.
+        """
+        removal_id = event_id(bucket, key, event, number)
+        if self.announcer.claim(removal_id):
+            self.announce(bucket, key, event, removal_id)

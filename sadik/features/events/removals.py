@@ -16,6 +16,18 @@ from another node (``note``), so a timeout that is too short costs only messages
 A node that reconnects to the cluster does not know yet which nodes have subscribers. Its events would miss
 those subscribers, and its reports would stop the other replicas from announcing. So it defers its checks
 until it has the report that each node sends on a new connection.
+
+A removal passes through these states. A wait also ends once some node has announced it.
+
+| state | entered by | ends |
+|---|---|---|
+| waiting | ``wait_for`` | after ``_WAIT_MS``, in *overdue* |
+| overdue | ``_end_short_waits`` | in a check: at once if the routes have changed, else at ``_LONG_WAIT_MS`` |
+| deferred | ``check``, after a reconnection | in *checking*, once the other nodes have reported |
+| checking | ``check`` | announced if a quorum confirms it, dropped if one refutes it, or else in *waiting* |
+
+The queues are bounded, and silently drop their oldest removals. Those are announced only if their
+coordinator or another replica does so: as in Redis, keyspace events may be lost.
 """
 
 from __future__ import annotations
@@ -45,9 +57,6 @@ from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 log = logging.getLogger("sadik.coordinator")
 
-EventId = tuple[Unsigned, Unsigned]
-"""A hash of the key and the event's name, and a number that rises with each such event of the key."""
-
 _WAIT_MS: Final = 1500
 """A replica waits this long for a report, if the key's coordinator may have changed."""
 _WAIT_ROUND_TRIPS: Final = 2
@@ -55,10 +64,7 @@ _WAIT_ROUND_TRIPS: Final = 2
 _LONG_WAIT_MS: Final = 30_000
 """The wait without a change of coordinator, which is then busy or has never had the key."""
 _KEPT_MS: Final = GRACE_MS // 2
-"""Every replica keeps an expired record for this long, even if its clock is ahead.
-
-So a quorum read is sure to see a TTL extension only if that has expired less than this long ago.
-"""
+"""Every replica keeps an expired record for this long: ``GRACE_MS``, less a margin for its clock."""
 _EVENTS_MAX: Final = 65_536
 """The maximum length of each queue of waiting events, and the minimum number of remembered ids."""
 _REPORTED_AGAIN_MAX: Final = 8192
@@ -66,10 +72,21 @@ _REPORTED_AGAIN_MAX: Final = 8192
 _CHECKS_PER_TICK: Final = 2048
 
 
+class EventId(NamedTuple):
+    """The id that all replicas compute for an event. It also covers the key's earlier events of that name.
+
+    Attributes:
+        key_hash: A hash of the event's name, the bucket and the key.
+        number: The time in ms of an expiry, or the newest timestamp of an evicted record. Both rise.
+    """
+
+    key_hash: Unsigned
+    number: Unsigned
+
+
 def event_id(bucket: bytes, key: bytes, event: str, number: int) -> EventId:
-    """Return the id that all replicas compute for an event. ``number`` is its expiry or timestamp."""
     hashed = digest.digest(event.encode() + digest.address_name(bucket, key))
-    return int.from_bytes(hashed[:7], "little"), max(number, 0)
+    return EventId(int.from_bytes(hashed[:7], "little"), max(number, 0))
 
 
 class AnnouncedEvents(Packed, frozen=True):
@@ -85,7 +102,8 @@ class Removal(NamedTuple):
         field: The field of a hash, or None for a whole key.
         time_ms: The time of the expiry or eviction. No node has announced it before this time.
         timestamp: The newest timestamp that this replica has of the record.
-        announce: Publishes the event.
+        announce: Publishes the event, but only if ``RemovalAnnouncer.claim`` succeeds for its id. So it is
+            safe to call if a report has arrived meanwhile.
     """
 
     bucket: Bucket
@@ -95,6 +113,11 @@ class Removal(NamedTuple):
     time_ms: int
     timestamp: int
     announce: Callable[[], None]
+
+
+class _Waiting(NamedTuple):
+    since_ns: int
+    removal: Removal
 
 
 class RemovalAnnouncer(Feature):
@@ -123,21 +146,21 @@ class RemovalAnnouncer(Feature):
         self._deferring_since_ns: int | None = None
         self._rejoined_ns = 0
         self._deferred: deque[tuple[Bucket, ExpiredRecord]] = deque(maxlen=_EVENTS_MAX)
-        # By the hash of an event, its latest number and the node that has announced it. There are two
-        # generations: when the current one is full, the previous one is dropped. Events up to
-        # ``_forgotten_ms`` may then be unknown.
+        # By ``EventId.key_hash``, the latest number and the node that has announced it. There are two
+        # generations: when the current one is full, the previous one is dropped.
         self._known: dict[int, tuple[int, NodeId]] = {}
         self._known_previous: dict[int, tuple[int, NodeId]] = {}
-        self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
+        # The wall times at which the current and the previous generation began.
+        self._known_since_ms = self._previous_since_ms = 0
         # The last inputs of routing. At ``_rerouted_ms`` they changed, and perhaps the coordinators too.
         self._routed_by: object = None
+        self._rerouted_ms = 0
         # This node's events of the current turn, and its latest reported ones, which a new link gets again.
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
-        # Removals that wait for a report, each with the monotonic time at which its wait began. After the
-        # short wait, a removal moves to the second queue.
-        self._waiting: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
-        self._waiting_long: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
+        # Both queues are ordered by the monotonic time of ``wait_for``.
+        self._waiting: deque[_Waiting] = deque(maxlen=_EVENTS_MAX)
+        self._overdue: deque[_Waiting] = deque(maxlen=_EVENTS_MAX)
         peers.on_batch(Kind.ANNOUNCED, self._on_reports)
         peers.watch(self._on_link_up, self._on_link_down)
 
@@ -145,18 +168,21 @@ class RemovalAnnouncer(Feature):
 
     def _announcer(self, event: EventId) -> NodeId | None:
         """Return the node that has announced an event, or a later one of its key; None if none is known."""
-        known = self._known.get(event[0]) or self._known_previous.get(event[0])
-        return known[1] if known is not None and known[0] >= event[1] else None
+        known = self._known.get(event.key_hash) or self._known_previous.get(event.key_hash)
+        if known is None:
+            return None
+        number, node = known
+        return node if number >= event.number else None
 
     def note(self, node: NodeId, event: EventId) -> bool:
         """Record that a node has announced an event. Returns False if another node announced it first."""
         if (announcer := self._announcer(event)) is not None:
             # One event can arrive several times from its announcer, for example on both of its channels.
             return announcer == node
-        self._known[event[0]] = event[1], node
+        self._known[event.key_hash] = event.number, node
         if len(self._known) >= _EVENTS_MAX:
             self._known, self._known_previous = {}, self._known
-            self._forgotten_ms, self._known_since_ms = self._known_since_ms, self._clock.wall_ms()
+            self._known_since_ms, self._previous_since_ms = self._clock.wall_ms(), self._known_since_ms
         return True
 
     def claim(self, event: EventId) -> bool:
@@ -209,8 +235,8 @@ class RemovalAnnouncer(Feature):
     # Removals that are not announced yet.
 
     def coordinates(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether this node coordinates a key, and so announces its removal without waiting."""
-        return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
+        """Return True if this node coordinates a key, and so announces its removal without waiting."""
+        return self._may_announce(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
     def is_per_site(self, bucket: Bucket) -> bool:
         """Return True if each site has its own coordinator for a key.
@@ -229,8 +255,8 @@ class RemovalAnnouncer(Feature):
         site_nodes = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
         return [self._linked[node] for node in site_nodes if node in self._linked]
 
-    def _has_majority(self, bucket: Bucket) -> bool:
-        """Whether this node reaches enough nodes to announce. An isolated one may have a stale expiry.
+    def _may_announce(self, bucket: Bucket) -> bool:
+        """Return True if this node reaches enough nodes. An isolated one may have a stale expiry.
 
         The live nodes must number at least half of the bucket's N. A site with its own quorums (``w=local``)
         continues alone.
@@ -242,7 +268,7 @@ class RemovalAnnouncer(Feature):
         )
 
     def defers_to_other_replica(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether another replica must announce a key's event, because this node lacks connections."""
+        """Return True if another replica must announce a key's event, because this node lacks links."""
         view, routes = self._batches.view, self._batches.routes
         # Indirect nodes are running, but this node reaches them only through another one.
         if not routes.indirect or bucket.is_strong:
@@ -262,7 +288,7 @@ class RemovalAnnouncer(Feature):
         if self.defers_to_other_replica(removal.bucket, removal.key):
             self.wait_for(removal)
             return
-        announce = partial(self._announce, removal, self._clock.wall_ms() - _KEPT_MS)
+        announce = partial(self._announce, removal, claim_until_ms=self._clock.wall_ms() - _KEPT_MS)
         wait = partial(self.wait_for, removal)
         record = ExpiredRecord(removal.key, removal.field, removal.timestamp, announce, wait)
         if self._deferring_since_ns is None:
@@ -280,60 +306,83 @@ class RemovalAnnouncer(Feature):
                 options = RequestOptions(r=count, pr=count)
         self._checks.add(bucket, options, record)
 
-    def _announce(self, removal: Removal, removed_ms: int) -> None:
-        """Announce a confirmed removal, and claim the key's expiries up to ``removed_ms`` too.
+    def _announce(self, removal: Removal, *, claim_until_ms: int) -> None:
+        """Announce a confirmed removal, and also claim the key's expiries that the read could not see.
 
-        The event then also covers TTL extensions that this node missed, and whose records the replicas have
-        since removed. Otherwise this node would announce its outdated expiry, and a replica that had the
-        extension would later announce the true one as a second event.
+        Suppose that a key expires here at 10 s, because this node has missed a TTL extension to 11 s:
+
+        - At 12 s the other replicas remove the record, and wait for a report of the expiry at 11 s.
+        - At 13 s this node's quorum read finds no newer write, so it announces the expiry at 10 s.
+        - That id does not cover 11 s, so a replica would announce the key again. A claim up to 12.5 s does.
+
+        The read would have seen any extension to a later time, because the replicas still keep those.
         """
         removal.announce()
+        # This has no effect after an eviction, whose number is a timestamp, far above any time in ms.
         if removal.field is None:
-            self.claim((removal.id[0], removed_ms))
+            self.claim(EventId(removal.id.key_hash, claim_until_ms))
 
     def wait_for(self, removal: Removal) -> None:
         """Queue a removal, to be announced later unless another node reports it first."""
         if self._is_unannounced(removal):
-            self._waiting.append((self._clock.monotonic_ns(), removal))
+            self._waiting.append(_Waiting(self._clock.monotonic_ns(), removal))
 
     def _is_unannounced(self, removal: Removal) -> bool:
-        """Whether no node has announced a removal, and this node would still remember if one had."""
-        return removal.time_ms > self._forgotten_ms and self._announcer(removal.id) is None
+        """Return True if no node has announced a removal, and this node would remember if one had."""
+        return removal.time_ms > self._previous_since_ms and self._announcer(removal.id) is None
 
     def on_tick(self, now_ns: int) -> None:
         """Check the removals that no node has reported in time."""
-        view, routes = self._batches.view, self._batches.routes
-        if (
-            routed_by := (view, routes.inputs.demoted, routes.site_routes and routes.site_routes.inputs)
-        ) != self._routed_by:
-            self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
-        if self._deferring_since_ns is None and not (self._waiting or self._waiting_long):
+        self._note_routes()
+        if self._deferring_since_ns is None and not (self._waiting or self._overdue):
             return
         wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
-        if self._deferring_since_ns is not None:
-            has_heard_all = self._reports_received_from.issuperset(set(view.nodes) - {self._batches.node})
-            # A node that is down sends no report.
-            if has_heard_all or now_ns - self._deferring_since_ns > wait_ns:
-                self._deferring_since_ns = None
-                while self._deferred:
-                    self._read(*self._deferred.popleft())
-        while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
-            if self._is_unannounced((oldest := self._waiting.popleft())[1]):
-                self._waiting_long.append(oldest)
-        if now_ns - self._rejoined_ns < 2 * wait_ns:
-            # This node may have missed TTL extensions while it was cut off, so let the replicas that know the
-            # true expiry announce first.
+        self._end_deferral(now_ns, wait_ns)
+        self._end_short_waits(now_ns, wait_ns)
+        # This node may have missed TTL extensions while it was cut off, so it lets the replicas that know the
+        # true expiry announce first.
+        has_just_rejoined = now_ns - self._rejoined_ns < 2 * wait_ns
+        if not has_just_rejoined:
+            self._check_overdue(now_ns)
+
+    def _note_routes(self) -> None:
+        routes = self._batches.routes
+        routed_by = (
+            self._batches.view,
+            routes.inputs.demoted,
+            routes.site_routes and routes.site_routes.inputs,
+        )
+        if routed_by != self._routed_by:
+            self._routed_by = routed_by
+            self._rerouted_ms = self._clock.wall_ms()
+
+    def _end_deferral(self, now_ns: int, wait_ns: int) -> None:
+        """Start the deferred reads once all nodes have reported, or after a timeout, as some may be down."""
+        if self._deferring_since_ns is None:
             return
-        for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
-            since_ns, removal = self._waiting_long[0]
+        others = set(self._batches.view.nodes) - {self._batches.node}
+        if others <= self._reports_received_from or now_ns - self._deferring_since_ns > wait_ns:
+            self._deferring_since_ns = None
+            while self._deferred:
+                self._read(*self._deferred.popleft())
+
+    def _end_short_waits(self, now_ns: int, wait_ns: int) -> None:
+        while self._waiting and now_ns - self._waiting[0].since_ns > wait_ns:
+            oldest = self._waiting.popleft()
+            if self._is_unannounced(oldest.removal):
+                self._overdue.append(oldest)
+
+    def _check_overdue(self, now_ns: int) -> None:
+        """Check the overdue removals in order, up to the first one that must wait longer."""
+        for _ in range(min(len(self._overdue), _CHECKS_PER_TICK)):
+            since_ns, removal = self._overdue[0]
+            if not self._is_unannounced(removal):
+                self._overdue.popleft()
+                continue
             # If routing has changed since the removal, its old and new coordinator may each have left it to
             # the other, so the short wait suffices. Otherwise the coordinator gets the long wait.
             is_due = removal.time_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
-            # Drop the announced removals, and stop at the first other one that cannot be checked yet.
-            if (is_unannounced := self._is_unannounced(removal)) and not (
-                is_due and self._has_majority(removal.bucket)
-            ):
-                break
-            self._waiting_long.popleft()
-            if is_unannounced:
-                self.check(removal)
+            if not (is_due and self._may_announce(removal.bucket)):
+                return
+            self._overdue.popleft()
+            self.check(removal)

@@ -4,7 +4,18 @@ The HTTP API calls ``Administration``. Each method returns a JSON-compatible doc
 and the command line displays.
 
 A layout change takes three calls: ``stage`` collects changes, ``plan`` previews their effect, and ``commit``
-has a majority agree on the new layout, after which rebalancing begins.
+has a majority agree on the new layout, after which rebalancing begins. A plan can have these findings:
+
+| finding | meaning | commit |
+|---|---|---|
+| ``refusal`` | the layout is impossible, or a bucket would have no replicas | refused |
+| ``shortages`` | a node lacks the memory or disk for its new data | refused unless forced |
+| scattered buckets | see below | refused unless forced, or already scattered |
+| ``violations`` | unmet placement constraints, and nodes that rebalancing will wait for | allowed |
+
+The plan's document lists shortages and scattered buckets as ``warnings``. Cross-partition transactions are
+isolated only while one node holds all keys of their bucket, and the bucket is *scattered* if none does
+(``keyspace/scattering.py``).
 """
 
 from __future__ import annotations
@@ -13,21 +24,18 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from typing import Any, Final
-from urllib.parse import quote
 
 import msgspec
 
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.capacity import layout_shortages
-from sadik.features.keyspace.scattering import at_risk, is_scattered, not_yet_scattered, warning
-from sadik.features.operations.bucket_summaries import count_like, sample_buckets
+from sadik.features.keyspace.scattering import at_risk, is_scattered, warning
+from sadik.features.operations.bucket_summaries import describe_bucket, sample_buckets
 from sadik.features.operations.rebalancing import RebalancingOverview
 from sadik.features.operations.status_documents import StatusDocuments
-from sadik.features.operations.stop_check import UnsafeStop, absences, losses, non_voters, terminating_nodes
-from sadik.features.operations.stop_claims import StopClaims
+from sadik.features.operations.stop_advisor import StopAdvisor
 from sadik.features.processes import whole_nodes
 from sadik.features.processes.local_processes import LocalProcesses
 from sadik.ids import NodeId, node_of, process_name
@@ -38,15 +46,12 @@ from sadik.members.node_changes import abandon_rebalancing
 from sadik.members.placements import Placement, tokens
 from sadik.members.plan import LayoutPlan
 from sadik.members.rebalancing_reports import changes_of, missing_majority
-from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.coordinator.routing_inputs import Topology
+from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 
 log = logging.getLogger("sadik.administration")
 
-_LISTED_MAX: Final = 3
-"""The maximum number of buckets, and of broken links, that the refusal of a stop lists."""
 _SHORTAGE_ADVICE: Final = "free up space or add a node, or commit with --force"
 
 
@@ -63,34 +68,32 @@ class Administration:
         self,
         *,
         members: Membership,
-        about: StatusDocuments,
+        documents: StatusDocuments,
         peers: Peers,
         buckets: BucketRegistry,
         hints: HintStore,
-        exchange: AntiEntropy,
-        overview: RebalancingOverview,
-        stops: StopClaims,
+        anti_entropy: AntiEntropy,
+        rebalancing: RebalancingOverview,
+        stop_advisor: StopAdvisor,
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
         demoted: Callable[[], Mapping[NodeId, str]],
-        topology: Callable[[], Topology],
         cut_sites: Callable[[list[str]], dict[str, Any]],
         timeout_ms: int,
     ) -> None:
         self.cut_sites = cut_sites
         self._members = members
         self._demoted = demoted
-        self._topology = topology
-        self._documents = about
+        self._documents = documents
         self._peers = peers
         self._buckets = buckets
         self._hints = hints
-        self._exchange = exchange
-        self._overview = overview
-        self._stops = stops
-        self.moves = overview.document
-        self.moves_of = overview.document_of
-        self.limit_rebalancing = overview.limit
+        self._anti_entropy = anti_entropy
+        self._rebalancing = rebalancing
+        self.can_stop = stop_advisor.can_stop
+        self.moves = rebalancing.document
+        self.moves_of = rebalancing.document_of
+        self.limit_rebalancing = rebalancing.limit
         self._wait_hints = wait_hints
         self._sync_layout = sync_layout
         self._timeout_ms = timeout_ms
@@ -124,35 +127,37 @@ class Administration:
         """Return the effects of committing the staged changes now. ``duration_ms`` is an estimate.
 
         Args:
-            names_buckets: False for a user who may not read all buckets.
+            names_buckets: False for a user who may not read all buckets. One who may change the layout can.
         """
-        plan = self._require_replicas(await self._plan(), names_buckets=names_buckets)
+        plan = self._with_site_refusal(await self._plan(), names_buckets=names_buckets)
         largest_transfer = plan.partition_bytes * max(plan.receives.values(), default=0)
-        buckets = at_risk(self._buckets)
-        # A strongly consistent bucket is scattered in any layout, so the plan changes nothing for it.
-        broken = [
-            bucket
-            for bucket in buckets
-            if is_scattered(bucket, plan.after) and not bucket.is_strong and plan.changes
-        ]
         warnings = [f"{shortage}: {_SHORTAGE_ADVICE}" for shortage in plan.shortages]
-        warnings += [warning(bucket.name if names_buckets else None) for bucket in broken]
+        warnings += [
+            warning(bucket.name if names_buckets else None) for bucket in self._scattered_after(plan)
+        ]
         return {
             **plan.as_document(),
             **({"warnings": warnings} if warnings else {}),
-            "duration_ms": self._overview.takes_ms(largest_transfer),
+            "duration_ms": self._rebalancing.takes_ms(largest_transfer),
             "under_way": await self._in_flight(),
         }
+
+    def _scattered_after(self, plan: LayoutPlan) -> list[Bucket]:
+        """Return the buckets with cross-partition transactions that are scattered in a plan's layout."""
+        if not plan.changes:
+            return []
+        # A strongly consistent bucket is scattered in any layout, so the plan changes nothing for it.
+        buckets = [bucket for bucket in at_risk(self._buckets) if not bucket.is_strong]
+        return [bucket for bucket in buckets if is_scattered(bucket, plan.after)]
 
     async def _in_flight(self) -> str:
         """Describe the rebalancing that blocks the next commit, and what it waits for; empty if none."""
         layout = self._members.state.layout
         if layout.is_settled:
             return ""
+        text = f"rebalancing for layout {layout.version} is still in progress"
         reason = (await self.moves())["waits_for"]
-        return (
-            f"rebalancing for layout {layout.version} is still in progress{reason and f'. Blocked: {reason}'}"
-        )
+        return f"{text}. Blocked: {reason}" if reason else text
 
     async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
         """Stage a change for the next commit.
@@ -252,107 +257,18 @@ class Administration:
             )
         if plan.changes and (in_flight := await self._in_flight()):
             raise InvalidRequest(f"{in_flight}. Commit after it has finished")
-        if refusal := self._require_replicas(plan, force=force).refusal:
+        if refusal := self._with_site_refusal(plan, force=force).refusal:
             raise InvalidRequest(refusal)
         if plan.shortages and not force:
             raise InvalidRequest(f"{plan.shortages[0]}: {_SHORTAGE_ADVICE}")
-        # Cross-partition transactions are isolated only while one node holds all keys of their bucket.
-        # Refuse a layout that ends this (``keyspace/scattering.py``).
-        for bucket in (
-            () if force or not plan.changes else not_yet_scattered(self._buckets, self._members.state.layout)
-        ):
-            if is_scattered(bucket, plan.after):
+        for bucket in self._scattered_after(plan):
+            if not force and not is_scattered(bucket, self._members.state.layout):
                 raise InvalidRequest(f"{warning(bucket.name)}. Then commit again")
         await self._members.commit(plan, force=force)
         log.info("layout %d: %s", plan.version, plan.in_words())
         # Sync before replying, because a power cut must not bring back the previous layout.
         await self._sync_layout()
         return self.layout()
-
-    async def can_stop(
-        self, node: str, overview: dict[str, Any], names_buckets: bool = True, *, is_terminating: bool = False
-    ) -> dict[str, Any]:
-        """Check whether a node may be stopped now, given a recent overview of the cluster.
-
-        Args:
-            node: The node to check; empty for this one.
-            names_buckets: False for a user who may not read all buckets.
-            is_terminating: ``node`` is this one, and stops after a success or a permanent refusal. The checks
-                of other nodes then count it as stopping.
-        Raises:
-            InvalidRequest: The node is not a member.
-            UnsafeStop: Some bucket would lose a quorum.
-        """
-        name = NodeId(node or node_of(self._members.me))
-        if name not in self._members.present():
-            raise InvalidRequest(f"node {name} is not a member of the cluster")
-        check = partial(self._check_stop, name, overview, names_buckets)
-        if is_terminating:
-            refusal = await self._stops.acquire(check, terminating_nodes(overview))
-        else:
-            refusal = check(await self._stops.stopping(terminating_nodes(overview)))
-        if refusal:
-            raise refusal
-        return {"node": name, "can_stop": True}
-
-    def _check_stop(
-        self, name: NodeId, overview: dict[str, Any], names_buckets: bool, stopping: Mapping[NodeId, str]
-    ) -> UnsafeStop | None:
-        """Return the reason why a node must not stop together with the processes ``stopping``, if any."""
-        present = self._members.present()
-        members = [member for member in self._members.members() if member["node"] in present]
-        down, behind = absences(members, overview, self._peers.limits.extra_ms())
-        not_voting, view, topology = non_voters(overview), self._members.view, self._topology()
-        layout, refusals = view.layout, self._members.refusals()
-        # An indirect node is one that this node reaches only through another one.
-        for other, is_up in zip(view.nodes, view.up, strict=True):
-            if other in topology.indirect and not self._peers.is_up(other):
-                down[other] = f"{other} cannot report to {self._members.me}"
-            elif not is_up and other not in topology.indirect:
-                down.setdefault(other, refusals.get(other, f"{other} is starting or stopping"))
-        # Buckets with the same properties have the same quorums, so check one of each kind.
-        buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
-        # A bucket whose N is being changed has its own replicas in the layout, so it is checked by name.
-        buckets |= {
-            resized.bucket: self._buckets.get(resized.bucket).properties for resized in layout.resized
-        }
-        # Without any bucket, check the one that a first write would create.
-        buckets = buckets or {b"0": BucketProperties()}
-        up, broken = present - down.keys(), topology.broken
-        find_losses = partial(
-            losses, name, layout, up, behind, buckets.items(), not_voting, broken, also_stopping=stopping
-        )
-        lost = [
-            f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
-            for bucket, what in islice(find_losses(), _LISTED_MAX)
-        ]
-        if not lost:
-            return None
-        outcome = f"stopping {name} leaves {', '.join(lost)}"
-        if layout.is_settled and not any(find_losses(only_temporary=True)):
-            return UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
-        # Waiting may help, so list the temporary causes.
-        reasons = not_voting | down | behind | {other: stopping[other] for other in sorted(up & {*stopping})}
-        causes = [
-            *dict.fromkeys(reason for other, reason in reasons.items() if name not in (other, node_of(other)))
-        ]
-        links = sorted(" and ".join(sorted(ends)) for ends in broken)
-        causes += [f"{ends} have no working link" for ends in links[:_LISTED_MAX]]
-        if not layout.is_settled:
-            causes.append("rebalancing is in progress")
-        running = [NodeId(member["node"]) for member in members if member["state"] == "alive"]
-        # If the whole cluster is shutting down, no node will come back, so waiting would only delay each
-        # stop.
-        if is_shutdown := terminating_nodes(overview).issuperset(
-            map(node_of, [*running, *topology.indirect])
-        ):
-            causes.append("all running nodes are terminating")
-        return UnsafeStop("; ".join([outcome, *causes]), is_permanent=is_shutdown)
-
-    def _named(self, bucket: bytes) -> str:
-        """Name a bucket for a message, with the number of buckets that have the same properties."""
-        similar = count_like(self._buckets, bucket)
-        return f"bucket {quote(bucket)}" + (f" and {similar} like it" if similar > 0 else "")
 
     def remove(self, node: str) -> dict[str, Any]:
         """Remove a node that is permanently down from the cluster's members.
@@ -363,7 +279,6 @@ class Administration:
         Raises:
             InvalidRequest: The node is not a member, is up, or is in the current layout.
         """
-        # Remove the node's first process first. If that is allowed, the whole node has left the layout.
         other_processes = sorted(
             name for name in self._members.present() - {NodeId(node)} if node_of(name) == node
         )
@@ -371,6 +286,7 @@ class Administration:
             raise InvalidRequest(
                 f"process {up[0]} is up: only a node that is permanently down can be removed"
             )
+        # Remove the node's first process first. If that is allowed, the whole node has left the layout.
         for name in (NodeId(node), *other_processes):
             self._members.remove(name)
         return self.members()
@@ -402,18 +318,25 @@ class Administration:
             )
 
     async def _plan(self) -> LayoutPlan:
-        """Plan the staged changes, and add capacity shortages and warnings about nodes that are down."""
+        """Plan the staged changes, and add ``shortages``, and ``violations`` for nodes that are down."""
         together = {name: bucket.properties for name, bucket in self._buckets.together.items()}
-        parts = await self._overview.parts(together)
-        size = max(part.partition_bytes for part in parts.values())
+        statistics = await self._rebalancing.statistics_by_process(together)
+        partition_bytes = max(reply.partition_bytes for reply in statistics.values())
         await self._members.plan_ahead()
-        plan, view = self._members.plan(size), self._members.view
-        usages = {node: part.usage for node, part in parts.items() if part.usage is not None}
-        amounts = [
-            (properties, {node: parts[node].buckets[name] for node in usages if name in parts[node].buckets})
-            for name, properties in together.items()
-        ]
-        plan = replace(plan, shortages=layout_shortages(plan, usages, amounts))
+        plan = self._members.plan(partition_bytes)
+        usages = {process: reply.usage for process, reply in statistics.items() if reply.usage is not None}
+        # Each single-partition bucket, with its data on each process that has reported its usage.
+        together_data = []
+        for name, properties in together.items():
+            holders = [process for process in usages if name in statistics[process].buckets]
+            together_data.append(
+                (properties, {process: statistics[process].buckets[name] for process in holders})
+            )
+        return self._with_waits(replace(plan, shortages=layout_shortages(plan, usages, together_data)))
+
+    def _with_waits(self, plan: LayoutPlan) -> LayoutPlan:
+        """Add to a plan's ``violations`` how its rebalancing would wait for the nodes that are down."""
+        view = self._members.view
         down = {node for node, up in zip(view.nodes, view.up, strict=True) if not up}
         if plan.refusal or not down:
             return plan
@@ -426,7 +349,7 @@ class Administration:
             waits.append(f"rebalancing must wait until some of the nodes that are down return: {reason}")
         return replace(plan, violations=[*plan.violations, *sorted(waits)])
 
-    def _require_replicas(
+    def _with_site_refusal(
         self, plan: LayoutPlan, *, names_buckets: bool = True, force: bool = False
     ) -> LayoutPlan:
         """Return the plan, with a refusal if it removes the last site of a bucket.
@@ -434,8 +357,9 @@ class Administration:
         Args:
             force: Give up the buckets whose nodes are all down. Their data cannot be moved first.
         """
-        view, remaining = self._members.view, {node.zone for node in plan.after.nodes}
+        view = self._members.view
         zones = view.layout.zones
+        remaining = {node.zone for node in plan.after.nodes}
         # The sites that have nodes now, or with ``force`` live ones. ``remaining`` are those after the plan.
         present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
         if plan.refusal or present <= remaining:
@@ -444,7 +368,11 @@ class Administration:
             # Only an N that is given per site, as a string, ties a bucket to sites.
             sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
             if sites & present and not sites & remaining:
-                subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"
+                subject = (
+                    f"{describe_bucket(self._buckets, bucket)} (n={properties.n})"
+                    if names_buckets
+                    else "a bucket"
+                )
                 advice = "first move it to a remaining site with `sadik bucket set NAME -n`, or remove it"
                 return replace(plan, refusal=f"{subject} would have no replicas: {advice}")
         return plan
@@ -489,12 +417,12 @@ class Administration:
         """
         if partition is not None and not 0 <= partition < self._members.view.layout.partitions:
             raise InvalidRequest(f"partition {partition} does not exist")
-        self._exchange.repair(partition)
+        self._anti_entropy.repair(partition)
         return self.repair_status()
 
     def repair_status(self) -> dict[str, Any]:
         """Return the progress of the current anti-entropy round, or the statistics of the last one."""
-        statistics = self._exchange.statistics()
+        statistics = self._anti_entropy.statistics()
         return {
             "running": statistics.running,
             "peer": statistics.peer,
@@ -505,5 +433,5 @@ class Administration:
             "keys_repaired": statistics.round.keys_repaired,
             "bytes": statistics.round.bytes_sent + statistics.round.bytes_received,
             "errors": list(statistics.errors),
-            "complete": self._exchange.is_complete,
+            "complete": self._anti_entropy.is_complete,
         }

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -37,6 +38,9 @@ from sadik.node.keyspace.property_changes import PropertyChange, PropertyChanges
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.usage import Usage
 from sadik.storage.service import SyncService
+
+_SHARE_STEPS: Final = 8
+"""Shares of the partitions are rounded to eighths of the largest, so that similar nodes mostly tie."""
 
 
 class BucketChanges(PropertyChanges):
@@ -119,6 +123,7 @@ class BucketChanges(PropertyChanges):
         self._check(known, properties)
         self._check_conversion(bucket, becomes_strong=bool(properties.consistent) and not known.is_strong)
         # If N changes too, that comes first, and the conversion waits until the new replicas have their data.
+        # A new home needs no pause of its own, because the conversion pauses writes and merges all replicas.
         async with self._resizing(known, properties.n) as is_resized:
             if is_resized:
                 await self._conversions.wait_for_rebalancing()
@@ -188,7 +193,7 @@ class BucketChanges(PropertyChanges):
 
 
 def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:
-    """Whether a change of properties alters the consistency mode or the digests of the keys."""
+    """Return True if a change of properties alters the consistency mode or the digests of the keys."""
     return bool(before.consistent) != bool(after.consistent) or not are_placed_alike(before, after)
 
 
@@ -201,7 +206,7 @@ def _least_used(view: View, properties: BucketProperties, others: Iterable[Bucke
 
     Prefers the partition whose first replica coordinates the fewest of these buckets, and then the one whose
     replicas hold the fewest. Both counts are relative to a node's share of the partitions, so a larger node
-    gets more buckets.
+    gets more buckets. Among equals, it prefers the partition that has the fewest of these buckets itself.
     """
     nodes, primaries = len(view.nodes), view.targets(properties.n).primaries
     if not primaries.size:
@@ -214,11 +219,8 @@ def _least_used(view: View, properties: BucketProperties, others: Iterable[Bucke
         holds[replicas] += 1
         taken[partition] += 1
     shares = np.maximum(np.bincount(primaries[:, 0], minlength=nodes), 1)
-    # Shares that differ by a partition or two count as equal.
-    shares = np.maximum(np.round(8 * shares / shares.max()), 1)
-    by_holds, by_leads = (
-        ((holds + 1) / shares)[primaries].sum(axis=1),
-        ((leads + 1) / shares)[primaries[:, 0]],
-    )
+    shares = np.maximum(np.round(_SHARE_STEPS * shares / shares.max()), 1)
+    by_holds = ((holds + 1) / shares)[primaries].sum(axis=1)
+    by_leads = ((leads + 1) / shares)[primaries[:, 0]]
     # The last array is the primary sort key.
     return int(np.lexsort((taken, by_holds, by_leads))[0])

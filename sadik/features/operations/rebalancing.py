@@ -1,8 +1,7 @@
 """Cluster-wide rebalancing progress, which is gathered from all nodes on request.
 
-``administration.py`` calls ``RebalancingOverview``, which sends each member a MOVES request. A node's reply
-is called its *part*. It also reports the node's memory and disk usage, for capacity checks. The rebalancing
-itself is in ``node/rebalancing``.
+``administration.py`` calls ``RebalancingOverview``, which sends each member a MOVES request. The reply also
+has the node's memory and disk usage, for capacity checks. The rebalancing itself is in ``node/rebalancing``.
 """
 
 from __future__ import annotations
@@ -66,7 +65,9 @@ class RebalancingOverview:
             self._rebalancing.statistics(), buckets={name: self._amount_of(name) for name in request.buckets}
         )
 
-    async def parts(self, buckets: Iterable[bytes] = ()) -> dict[NodeId, RebalancingStatistics]:
+    async def statistics_by_process(
+        self, buckets: Iterable[bytes] = ()
+    ) -> dict[NodeId, RebalancingStatistics]:
         """The statistics of all members that answer, including this one, with their data of some buckets."""
         nodes = sorted({*self._members.present(), self._members.me})
         return replies_in(await self._endpoint.ask_all(nodes, RebalancingRequest(buckets=tuple(buckets))))
@@ -74,9 +75,9 @@ class RebalancingOverview:
     async def usages_of(self, bucket: bytes) -> dict[NodeId, Usage]:
         """Return each member's usage, counting only one bucket. Omits older versions and silent nodes."""
         return {
-            node: part.usage._replace(data=part.buckets[bucket])
-            for node, part in (await self.parts([bucket])).items()
-            if part.usage and bucket in part.buckets
+            node: reply.usage._replace(data=reply.buckets[bucket])
+            for node, reply in (await self.statistics_by_process([bucket])).items()
+            if reply.usage and bucket in reply.buckets
         }
 
     async def document(self) -> dict[str, Any]:
@@ -106,51 +107,57 @@ class RebalancingOverview:
     async def _ask(self, request: RebalancingRequest) -> dict[str, Any]:
         # A node that has left the layout may still be cleaning up.
         nodes = sorted(self._members.present())
-        parts = replies_in(await self._endpoint.ask_all(nodes, request))
-        return self.document_of({node: parts.get(node) for node in nodes})
+        replies = replies_in(await self._endpoint.ask_all(nodes, request))
+        return self.document_of({node: replies.get(node) for node in nodes})
 
     def document_of(self, answers: Mapping[NodeId, RebalancingStatistics | None]) -> dict[str, Any]:
-        """Build the JSON document from the nodes' answers. None stands for a node that did not answer."""
+        """Build the JSON document from the nodes' answers. None stands for a node that did not answer.
+
+        This also remembers the measured rate, for ``takes_ms``.
+        """
         layout = self._members.state.layout
-        parts = [part for part in answers.values() if part is not None]
-        fastest_rate = max((part.bytes_per_second for part in parts), default=0)
+        replies = [reply for reply in answers.values() if reply is not None]
+        fastest_rate = max((reply.bytes_per_second for reply in replies), default=0)
         limit = self._rebalancing.bytes_per_second_max
-        # Remember the rate for ``takes_ms``. A limited rate says nothing about what the nodes can do.
+        # A limited rate says nothing about what the nodes can do.
         if fastest_rate and not limit:
             self._bytes_per_second = fastest_rate
-        bytes_left = max((part.bytes_total - part.bytes for part in parts), default=0)
+        bytes_left = max((reply.bytes_total - reply.bytes for reply in replies), default=0)
         is_moving = not layout.is_settled
         # Only a node that is fetching data knows why it is stalled. The others just wait for that node.
         waits = self._rebalancing.waits or next(
-            (part.error for part in parts if part.error and not fastest_rate), ""
+            (reply.error for reply in replies if reply.error and not fastest_rate), ""
         )
         return {
             "version": layout.version,
             "base_version": layout.before.version if layout.before is not None else layout.version,
             "step": STEP_NAMES[layout.step],
             # After the layout has settled, nodes still delete their surplus partitions.
-            "running": is_moving or any(part.surplus for part in parts),
+            "running": is_moving or any(reply.surplus for reply in replies),
             "waits_for": waits if is_moving else "",
-            "partitions_total": sum(part.partitions_total for part in parts),
-            "partitions_done": sum(part.partitions_done for part in parts),
-            "keys": sum(part.keys for part in parts),
-            "bytes": sum(part.bytes for part in parts),
-            "bytes_total": sum(part.bytes_total for part in parts),
-            "bytes_per_second": sum(part.bytes_per_second for part in parts),
+            "partitions_total": sum(reply.partitions_total for reply in replies),
+            "partitions_done": sum(reply.partitions_done for reply in replies),
+            "keys": sum(reply.keys for reply in replies),
+            "bytes": sum(reply.bytes for reply in replies),
+            "bytes_total": sum(reply.bytes_total for reply in replies),
+            "bytes_per_second": sum(reply.bytes_per_second for reply in replies),
             "left_ms": 1000 * bytes_left // fastest_rate if is_moving and fastest_rate else None,
             "bytes_per_second_max": limit,
             "work": [
-                {"node": node, **job._asdict()} for node, part in answers.items() if part for job in part.work
+                {"node": node, **job._asdict()}
+                for node, reply in answers.items()
+                if reply
+                for job in reply.work
             ],
             "nodes": whole_nodes.moves(
                 [
-                    {"node": node, "up": part is not None, **_node_entry(part or RebalancingStatistics())}
-                    for node, part in answers.items()
+                    {"node": node, "up": reply is not None, **_node_entry(reply or RebalancingStatistics())}
+                    for node, reply in answers.items()
                 ]
             ),
         }
 
 
-def _node_entry(part: RebalancingStatistics) -> dict[str, Any]:
+def _node_entry(reply: RebalancingStatistics) -> dict[str, Any]:
     names = ("partitions_total", "partitions_done", "keys", "bytes", "bytes_per_second", "surplus", "error")
-    return {name: getattr(part, name) for name in names}
+    return {name: getattr(reply, name) for name in names}

@@ -11,7 +11,7 @@ from typing import Any
 from sadik.features.processes import whole_nodes
 from sadik.kernels import digest
 from sadik.members.placements import tokens
-from sadik.node.buckets.properties import DEFAULTS
+from sadik.node.buckets.properties import DEFAULTS, BucketProperties
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of
 
@@ -68,7 +68,8 @@ class StatusDocuments:
         """Return the lowest W of any bucket: the fewest copies of a write that uses its bucket's W."""
         view, kinds = self._node.members.view, {DEFAULTS, *self._node.buckets.distinct_properties()}
         return min(
-            quorum_sizes_of(properties, None, view.effective_n(properties.n)).write for properties in kinds
+            quorum_sizes_of(properties, None, view.effective_n(properties.n)).acknowledged_min
+            for properties in kinds
         )
 
     def layout(self) -> dict[str, Any]:
@@ -91,20 +92,20 @@ class StatusDocuments:
         return document
 
     def client_layout_tag(self, bucket: bytes) -> str:
-        """Return a cheap fingerprint of ``client_layout``. Nodes of a site that agree have the same one."""
+        """Return the tag by which clients poll for a changed ``client_layout``.
+
+        It covers what decides a client's choice of node, and is equal on the nodes of a site that agree on
+        that. Addresses are left out: a client whose connection fails fetches the layout without a tag.
+        """
         bucket_state, routes = self._node.buckets.get(bucket), self._node.batches.routes
         view = routes.view
         down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        demoted_or_stale = routes.lagging(bucket_state)
         # The mark identifies the layout's version and step, and the first site of a view is this node's own.
-        inputs = (
-            self._node.identity.cluster_id,
-            view.layout.mark,
-            view.site_names[:1],
-            bucket_state.properties,
-        )
-        return digest.digest(repr((inputs, sorted(down), sorted(routes.lagging(bucket_state)))).encode())[
-            :8
-        ].hex()
+        cluster_id = self._node.identity.cluster_id
+        inputs = cluster_id, view.layout.mark, view.site_names[:1], bucket_state.properties
+        hashed = digest.digest(repr((inputs, sorted(down), sorted(demoted_or_stale))).encode())
+        return hashed[:8].hex()
 
     def client_layout(self, bucket: bytes) -> dict[str, Any]:
         """Return the layout that clients route by. During rebalancing it is the layout for reads."""
@@ -112,10 +113,8 @@ class StatusDocuments:
         properties, view = bucket_state.properties, routes.view
         document = self._with_member_states(view.layout.reading.as_document(), self._node.members.members())
         nodes = [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]]
-        numbers, has_sites = (
-            {node["node"]: number for number, node in enumerate(nodes)},
-            len(view.site_names) > 1,
-        )
+        numbers = {node["node"]: number for number, node in enumerate(nodes)}
+        has_sites = len(view.site_names) > 1
         for name, site in zip(view.nodes, view.sites, strict=True):
             if name in numbers and has_sites:
                 nodes[numbers[name]]["site"] = view.site_names[site]
@@ -133,7 +132,7 @@ class StatusDocuments:
             "assignment": document["assignment"],
             "preferred": routes.client_replicas(bucket_state),
             **({"site": view.site_names[0], "local": is_local} if has_sites else {}),
-            "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
+            "placement": _key_placement(properties),
             **({"partition": properties.partition} if properties.together else {}),
             **({} if self._node.buckets.hasher is None else {"hash": self._node.identity.hash_label}),
             **({"consistent": True} if properties.consistent else {}),
@@ -142,9 +141,15 @@ class StatusDocuments:
         }
 
     def expiring(self, bucket: bytes) -> int:
-        """Return the number of a bucket's keys with a TTL, as of the last garbage collection round."""
+        """Return the number of a bucket's keys with a TTL, as of the last full scan."""
         return self._node.collector.expiring.get(bucket, 0)
 
     def expired(self) -> int:
         """Return the number of keys that this node has removed because their TTL had elapsed."""
         return self._node.collector.expired
+
+
+def _key_placement(properties: BucketProperties) -> str:
+    if properties.slots:
+        return "slots"
+    return "tags" if properties.tags else "digests"

@@ -54,7 +54,7 @@ class StopState(IntEnum):
 class StopClaim(Packed, frozen=True):
     """STOP_CLAIM and its reply.
 
-    A request without a state is a query. One with a state updates a sibling process.
+    A request without a state is a query. One with a state updates another process of the same node.
     """
 
     state: StopState | None = None
@@ -104,6 +104,8 @@ class StopClaims:
     ) -> dict[NodeId, str]:
         """Return the processes that may stop at any moment, each with the reason.
 
+        The result may include this node's own, which makes no difference to the check of its own stop.
+
         Args:
             terminating: The nodes whose reports announce a stop. Only those of older versions count.
             claims_below: Ignore the claims of nodes from this name on.
@@ -127,8 +129,10 @@ class StopClaims:
     async def _set(self, state: StopState) -> None:
         """Set the state in all processes of this node, because each poll may reach another one."""
         self._answer(self._me, StopClaim(state))
-        siblings = [name for name in self._members() if node_of(name) == node_of(self._me)]
-        await self._endpoint.ask_all(sorted({*siblings} - {self._me}), StopClaim(state))
+        own_processes = [name for name in self._members() if node_of(name) == node_of(self._me)]
+        # Failures are safe to ignore, because a checking node asks all processes: it sees the state at this
+        # one, or else counts this one as stopping.
+        await self._endpoint.ask_all(sorted({*own_processes} - {self._me}), StopClaim(state))
 
     def _answer(self, sender: NodeId, request: StopClaim) -> StopClaim:
         """Report this node's state. A request from one of its own processes first sets that state."""

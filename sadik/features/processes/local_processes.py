@@ -31,8 +31,8 @@ class LocalProcesses:
     """Passes operator commands to the other processes of this node, and runs theirs.
 
     Attributes:
-        waits: The reason why the node does not have the wanted number of processes yet, or empty. Only the
-            first process knows it.
+        waits: The reason why the node does not have the wanted number of processes yet, or empty. In the
+            first process, ``api/supervision/child.py`` sets it for the overview.
     """
 
     def __init__(self, members: Membership, peers: Peers, timeout_ms: int) -> None:

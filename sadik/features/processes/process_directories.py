@@ -24,7 +24,9 @@ FILE_NAME: Final = "PROCESSES"
 LOCK_NAME: Final = "LOCK-processes"
 """The supervisor holds this lock. The first process holds ``LOCK``, but not during its restart."""
 
-_DIRECTORY: Final = re.compile(r"process-([2-9]|[1-9][0-9])")
+_PREFIX: Final = "process-"
+"""``node/backup_mark.py``, which must not import features, has a copy of this."""
+_DIRECTORY: Final = re.compile(f"{_PREFIX}([1-9][0-9]*)")
 
 _Number = Annotated[int, msgspec.Meta(ge=1, le=PROCESSES_MAX)]
 
@@ -44,17 +46,17 @@ class ProcessesRecord(msgspec.Struct, frozen=True):
 
 def directory_of(root: str, number: int) -> str:
     """The data directory of a process."""
-    return root if number == 1 else f"{root}/process-{number}"
+    return root if number == 1 else f"{root}/{_PREFIX}{number}"
 
 
 def found_in(files: Files, root: str) -> list[int]:
     """Return the numbers of the additional processes that have a directory, in ascending order."""
     matches = map(_DIRECTORY.fullmatch, files.names(root))
-    return sorted(int(match[1]) for match in matches if match and int(match[1]) <= PROCESSES_MAX)
+    return sorted(int(match[1]) for match in matches if match and 2 <= int(match[1]) <= PROCESSES_MAX)
 
 
 def has_identity(files: Files, directory: str, engine: str) -> bool:
-    """Whether a directory has an identity record, or the copy of one in the engine's subdirectory."""
+    """Return True if a directory has an identity record, or the copy of one in the engine's subdirectory."""
     return any(files.exists(f"{path}/{identity.FILE_NAME}") for path in (directory, f"{directory}/{engine}"))
 
 

@@ -1,7 +1,7 @@
 """Merges the JSON documents of a node's processes into one, because operators deal with whole nodes.
 
-Each function merges one kind of document, and ``parts`` are the documents of the single processes. The
-document of a node with one process stays as it is.
+Each function merges one kind of document, and ``parts`` are the documents of the single processes. Their
+fields ``since_ms`` and ``oldest_ms`` are Unix times.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ def sums(parts: Parts, names: Iterable[str]) -> Document:
 def members(entries: Parts) -> list[Document]:
     """One entry for each node. The entry of a node with several processes lists them as ``processes``.
 
-    A node is alive if all its processes are, and suspect if some are. Its addresses for clients are those
-    that its processes share.
+    A node has the state of its processes, or is suspect if these differ. Its addresses for clients are those
+    that its processes share. The entry of a node with one process stays as it is.
     """
     nodes = []
     for node, group in by_node(entries).items():

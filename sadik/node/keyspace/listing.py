@@ -260,7 +260,7 @@ class BucketLister:
         for partition, first in sorted(
             (assigned, node) for node, partitions in shares.items() for assigned in partitions
         ):
-            for number in selection.live_primaries(targets, partition) or [first]:
+            for number in selection.live_primaries_of(targets, partition) or [first]:
                 wider.setdefault(number, []).append(partition)
         return wider
 

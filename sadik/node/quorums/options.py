@@ -16,8 +16,7 @@ _BY_SITE: Final[dict[tuple[str, str], Quorum]] = {
     ("w", "local"): "local",
     ("w", "each"): "each",
 }
-_TTL_MS_MAX = 1 << 48
-"""The limit of all numeric options, and not only of the TTL."""
+_OPTION_MAX = 1 << 48
 _QUORUM_CODES: Final[tuple[Any, ...]] = (None, "local", "each", *range(253))
 """The quorum that each byte value stands for in ``RequestOptions.packed``. This is sent between nodes."""
 
@@ -44,11 +43,11 @@ class RequestOptions:
     def __post_init__(self) -> None:
         """Raise InvalidRequest for numbers out of range. Options also come from other nodes."""
         for number in (self.r, self.w, self.pr, self.pw, self.timeout_ms, self.ttl_ms):
-            if isinstance(number, int) and not 0 <= number <= _TTL_MS_MAX:
-                raise InvalidRequest(f"option value out of range: expected 0 to {_TTL_MS_MAX}, got {number}")
+            if isinstance(number, int) and not 0 <= number <= _OPTION_MAX:
+                raise InvalidRequest(f"option value out of range: expected 0 to {_OPTION_MAX}, got {number}")
 
     def over(self, defaults: RequestOptions) -> RequestOptions:
-        """Return these options, with each unset quorum taken from ``defaults``."""
+        """Return these options, with each quorum that is unset or 0 taken from ``defaults``."""
         return replace(
             self,
             r=self.r or defaults.r,
@@ -58,7 +57,10 @@ class RequestOptions:
         )
 
     def packed(self) -> bytes:
-        """Encode R, W, PR and PW in four bytes, which are all 0 if the request names no quorum."""
+        """Encode R, W, PR and PW in four bytes, which are all 0 if the request names no quorum.
+
+        Each must fit a byte. ``Routing.check_options`` has rejected any quorum above N before this is called.
+        """
         return bytes(map(_QUORUM_CODES.index, (self.r, self.w, self.pr, self.pw)))
 
 
@@ -88,8 +90,8 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:
             others = ", local or each" if lower in ("r", "w") else ""
             raise InvalidRequest(f"option {lower} must be a positive whole number{others}, not {text[:40]!r}")
         number = int(text)
-        if number < 1 or number > _TTL_MS_MAX:
-            raise InvalidRequest(f"option {lower} must be 1 to {_TTL_MS_MAX}, not {number}")
+        if number < 1 or number > _OPTION_MAX:
+            raise InvalidRequest(f"option {lower} must be 1 to {_OPTION_MAX}, not {number}")
         values[lower] = number
     return RequestOptions(**values)
 
@@ -99,5 +101,6 @@ DEFAULT = RequestOptions()
 ANY_ORDER = RequestOptions()
 """Default options that mark a batch in which different keys need no ordering. Compared by identity.
 
-A strongly consistent bucket runs the writes of such a batch on the fast path, which may reorder keys.
+A strongly consistent bucket runs the writes of such a batch on the fast path, which may reorder keys. A
+copy, or another node, sees only default options, which is safe but slower.
 """

@@ -38,17 +38,23 @@ from sadik.members.copies import Order
 from sadik.members.view import NO_NODE, Targets
 
 Numbers = npt.NDArray[np.uint16]
-"""A table of node numbers."""
+"""An array of node numbers. ``Order`` is the same, with a preference list in each row."""
 Mask = npt.NDArray[np.bool_]
 Integers = npt.NDArray[np.int64]
 
 LAST_RANK: Final = 1 << 20
 """A cost above the rank of any site."""
+_DOWN_HANDICAP: Final = 3
+
+# The scores of a candidate for coordinating updates. One that is down or ineligible has 0.
+_DEMOTED_SCORE: Final = 1
+_DEMOTED_WITH_MAJORITY_SCORE: Final = 2
+_UNDEMOTED_SCORE: Final = 3
 
 Share = tuple[int, int, int, int, bytes]
 """The operations of a batch for one node: (kind, node, replaced primary or -1, replica sets, indices).
 
-See ``quorum.Tally.ask``.
+The kernel builds these as plain tuples (``quorum.Tally.ask``), so unpack them into names.
 """
 Relayed = tuple[Share, bytes]
 """A share that a relay forwards, and the positions of its version sets in the relay's packet."""
@@ -70,7 +76,7 @@ def sites_of(targets: Targets, numbers: Numbers) -> Integers:
 # Primaries and fallbacks.
 
 
-def live_primaries(targets: Targets, partition: int) -> list[int]:
+def live_primaries_of(targets: Targets, partition: int) -> list[int]:
     """Return the primaries that are up, in the order of the preference list."""
     return [number for number in targets.primaries[partition].tolist() if targets.up[number]]
 
@@ -147,9 +153,9 @@ def coordinators(
     # primaries are all avoided keeps the one that this step chooses.
     if sites is not None and targets.n:
         chosen = _nearest(targets, (), (), chosen, sites)
-    return (
-        _nearest(targets, avoided, ranking, chosen, sites) if (avoided or ranking) and targets.n else chosen
-    )
+    if (avoided or ranking) and targets.n:
+        chosen = _nearest(targets, avoided, ranking, chosen, sites)
+    return chosen
 
 
 def _default_coordinators(targets: Targets) -> Numbers:
@@ -210,13 +216,13 @@ def command_replica(
 ) -> int:
     """Return the node for a slow-path command that any replica may run, or ``NO_NODE``.
 
-    This node comes first, and then the first live primary in the nearest site.
+    Among the live primaries that the arguments leave, this node comes first, and then the nearest site.
 
     Args:
         refusers, avoided: Nodes that are chosen only if no other primary is live.
         site: The site that serves the partition, if the bucket has one.
     """
-    nodes, live = targets.nodes, live_primaries(targets, partition)
+    nodes, live = targets.nodes, live_primaries_of(targets, partition)
     if not live:
         return int(coordinators(targets)[partition])
     live = [number for number in live if targets.sites[number] == site] or live
@@ -253,10 +259,11 @@ def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, hand
 
     Args:
         ranks: The rank of each node's site.
-        handicaps: 0 for each healthy node, 1 for a stale one, and 2 for one that is unfit to coordinate.
+        is_running: The nodes that are up, or may be running although this node has no link to them.
+        handicaps: For each node a number below ``_DOWN_HANDICAP``, which is 0 if it is healthy.
     """
-    # The handicap outweighs the rank, and a node that is not running costs more than any handicap.
-    costs = np.where(is_running, ranks + LAST_RANK * handicaps, 3 * LAST_RANK)[candidates]
+    # The handicap outweighs the rank.
+    costs = np.where(is_running, ranks + LAST_RANK * handicaps, _DOWN_HANDICAP * LAST_RANK)[candidates]
     first = np.take_along_axis(candidates, costs.argmin(axis=1)[:, None], axis=1)
     is_serving: Mask = ranks[candidates] == ranks[first]
     return is_serving
@@ -276,13 +283,15 @@ def update_coordinators(
     a node can form a quorum of primaries.
 
     Args:
+        is_running: As for ``serving_primaries``.
         links: The adjacency matrix of the nodes; None if no link is broken.
     """
-    # Scores: 3 if not demoted, 2 if demoted but linked to a majority, 1 if demoted, 0 if down or ineligible.
-    scores = (is_running * np.where(is_demoted, 1, 3))[candidates] * is_eligible
+    node_scores = np.where(is_demoted, _DEMOTED_SCORE, _UNDEMOTED_SCORE)
+    scores = np.where(is_running[candidates] & is_eligible, node_scores[candidates], 0)
     if links is not None:
         counts = (links[candidates[:, :, None], candidates[:, None, :]] & is_eligible[:, None, :]).sum(axis=2)
-        scores[(scores == 1) & (2 * counts > is_eligible.sum(axis=1)[:, None])] = 2
+        has_majority = 2 * counts > is_eligible.sum(axis=1)[:, None]
+        scores[(scores == _DEMOTED_SCORE) & has_majority] = _DEMOTED_WITH_MAJORITY_SCORE
     return _best(candidates, scores, otherwise)
 
 
@@ -295,23 +304,26 @@ def update_relay(
         links: The adjacency matrix of the nodes.
         within_site: Only nodes of this site qualify.
     """
-    peers = np.flatnonzero(
-        links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
-    )
+    is_relay = links[coordinator] & targets.up
+    if within_site:
+        is_relay &= np.array(targets.sites) == 0
+    peers = np.flatnonzero(is_relay)
     return int(min(peers.tolist(), key=lambda number: targets.nodes[number] in avoided, default=NO_NODE))
 
 
 # Traffic between sites.
 
 
-def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share], dict[int, list[Relayed]]]:
+def by_relay(
+    shares: Sequence[Share], node_sites: Sequence[int]
+) -> tuple[list[Share], dict[int, list[Relayed]]]:
     """Plan cross-site write relaying, so that each version set is sent to a remote site only once.
 
     A write for a remote replica is relayed if an earlier direct share for the same site already contains it
     (``coordinator/relays.py``).
 
     Args:
-        sites: The site of each node, by its number. Nodes with site 0 get their shares directly.
+        node_sites: The site of each node, by its number. Nodes with site 0 get their shares directly.
     Returns:
         The direct shares, and the relayed shares by the index of their relay among the direct ones.
     """
@@ -319,27 +331,28 @@ def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share]
     relayed: dict[int, list[Relayed]] = {}
     # By site, the indices in ``direct`` of the write shares so far.
     direct_by_site: dict[int, list[int]] = {}
-    for share_kind, number, owner, sets, index in shares:
-        if share_kind == quorum.WRITE and sites[number]:
+    for share_kind, number, replaced, sets, index in shares:
+        if share_kind == quorum.WRITE and node_sites[number]:
             remaining = np.frombuffer(index, np.int32)
-            for relay in direct_by_site.get(sites[number], ()):
+            for relay in direct_by_site.get(node_sites[number], ()):
+                _, relay_number, _, _, relay_index = direct[relay]
                 common, positions, _ = np.intersect1d(
-                    np.frombuffer(direct[relay][4], np.int32),
+                    np.frombuffer(relay_index, np.int32),
                     remaining,
                     assume_unique=True,
                     return_indices=True,
                 )
                 # A node can have several shares, one for each combination of quorums that it counts in. It
                 # does not relay to itself.
-                if len(common) and direct[relay][1] != number:
-                    share = (share_kind, number, owner, sets, common.tobytes())
+                if len(common) and relay_number != number:
+                    share = (share_kind, number, replaced, sets, common.tobytes())
                     relayed.setdefault(relay, []).append((share, positions.astype(np.int32).tobytes()))
                     remaining = np.setdiff1d(remaining, common, assume_unique=True)
             if not len(remaining):
                 continue
             index = remaining.tobytes()
-            direct_by_site.setdefault(sites[number], []).append(len(direct))
-        direct.append((share_kind, number, owner, sets, index))
+            direct_by_site.setdefault(node_sites[number], []).append(len(direct))
+        direct.append((share_kind, number, replaced, sets, index))
     return direct, relayed
 
 
@@ -397,7 +410,8 @@ def first_at_new_site(
     wait for each other.
 
     Args:
-        old, new: The replicas of each partition before and after a rebalancing.
+        old, new: The replicas of each partition before and after a rebalancing. ``old`` has only partitions
+            that ``me`` gains, so ``new`` has a replica of each in this site.
     """
     lacking = [
         partition for partition, nodes in old.items() if all(zones[node] != zones[me] for node in nodes)

@@ -36,7 +36,9 @@ class ReplicaSelection:
     def hedge_ms(self, node: str, usual_ms: float) -> float:
         """Return how long a read waits for ``node`` before it asks other replicas; ``math.inf`` for no hedge.
 
-        Returning ``usual_ms`` keeps the default, which is checked every 50 ms. Other delays use a timer.
-        A hedge that might reach a fallback waits at least ``usual_ms``.
+        Args:
+            usual_ms: The delay without a policy. If this is returned, the node checks for due hedges every
+                50 ms, and otherwise it sets a timer. A hedge that might reach a fallback waits at least this
+                long.
         """
         return usual_ms

@@ -2,7 +2,8 @@
 
 These correspond to Cassandra's LOCAL_QUORUM and EACH_QUORUM. ``local`` is a majority of a key's primaries in
 the site that serves it, and ``each`` is a majority in every site. As in ``selection.py``, the functions are
-pure, a table has one row per partition, and this node's site has the number 0.
+pure, a table has one row per partition, and sites are numbered by their distance from this node, whose own
+site is 0. A *rank* orders the sites too, but all nodes of a site agree on it, which they need not on numbers.
 
 | decision | function |
 |---|---|
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -38,13 +39,21 @@ from sadik.node.quorums.selection import (
     Integers,
     Mask,
     coordinators,
-    live_primaries,
+    live_primaries_of,
     mask_of,
     reachable,
     sites_of,
 )
 
 _Site = TypeVar("_Site", int, str)
+
+# The costs of the possible voters of a ``local`` quorum. Those of remote nodes grow by their site's number.
+_GROUP_COST: Final = 0
+_REFILLING_COST: Final = 1
+_SITE_FALLBACK_COST: Final = 2
+_REMOTE_PRIMARY_COST: Final = 3
+_REMOTE_FALLBACK_COST: Final = LAST_RANK
+_NO_NODE_COST: Final = 2 * LAST_RANK
 
 
 class LocalQuorums(NamedTuple):
@@ -70,7 +79,7 @@ class LocalQuorums(NamedTuple):
 
 
 def local_quorums(
-    targets: Targets, sites: Integers, ranks: Sequence[int] = (), refilling: Collection[NodeId] = ()
+    targets: Targets, serving_sites: Integers, ranks: Sequence[int] = (), refilling: Collection[NodeId] = ()
 ) -> LocalQuorums:
     """Return the quorums that consist of a majority of one site's primaries.
 
@@ -79,36 +88,49 @@ def local_quorums(
     still intersect. If too few are up even so, the site's fallbacks vote, and then other sites by distance.
 
     Args:
-        sites: The site that serves each partition.
+        serving_sites: The site that serves each partition.
         ranks: The rank of each node's site. All nodes of this site must agree on it, so that they choose the
             same witness. By default ``Targets.sites``.
         refilling: Nodes that have lost their data. They vote only if the site needs them.
     """
     primaries, contacted = targets.primaries, reachable(targets)
-    is_in_site = sites_of(targets, primaries) == sites[:, None]
-    copies, is_primary = is_in_site.sum(axis=1), contacted == primaries
-    needs = copies // 2 + 1
+    is_in_site = sites_of(targets, primaries) == serving_sites[:, None]
+    needs = is_in_site.sum(axis=1) // 2 + 1
     if not targets.n:
-        return LocalQuorums(is_in_site, is_in_site, needs, needs > 0)
-    distances = np.where(is_in_site, LAST_RANK, np.array(ranks or targets.sites)[primaries])
-    # The witness is the nearest primary outside the site. Only this site gets one, if its count is even.
-    is_nearest = np.arange(targets.n) == distances.argmin(axis=1)[:, None]
-    group = is_in_site | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
-    is_complete = is_in_site & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
+        return LocalQuorums(group=is_in_site, voters=is_in_site, needs=needs, is_sloppy=needs > 0)
+    group = is_in_site | _witnesses(targets, serving_sites, is_in_site, ranks or targets.sites)
+    is_live_primary = contacted == primaries
+    is_complete = is_in_site & is_live_primary & ~mask_of(targets.nodes, refilling)[primaries]
     # Refilling primaries are spared if the complete ones of the site make a quorum by themselves.
     is_spared = is_in_site & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
-    answering = sites_of(targets, contacted)
-    # Rank the possible voters: 0 for a live member of the group, 1 if it is refilling and not needed, 2 for a
-    # fallback in the site, then remote primaries by distance, then other fallbacks. All nodes that cost no
-    # more than the ``needs``-th cheapest one vote.
-    costs = np.select(
-        [contacted == NO_NODE, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
-        [2 * LAST_RANK, is_spared.astype(np.int64), 3 + answering, 2],
-        LAST_RANK + answering,
-    )
+    contacted_sites = sites_of(targets, contacted)
+    # The first condition that holds gives a node's cost.
+    cases = [
+        (contacted == NO_NODE, _NO_NODE_COST),
+        (is_live_primary & is_spared, _REFILLING_COST),
+        (is_live_primary & group, _GROUP_COST),
+        (is_live_primary, _REMOTE_PRIMARY_COST + contacted_sites),
+        (is_in_site & (contacted_sites == serving_sites[:, None]), _SITE_FALLBACK_COST),
+    ]
+    conditions, choices = zip(*cases, strict=True)
+    costs = np.select(conditions, choices, default=_REMOTE_FALLBACK_COST + contacted_sites)
+    # All nodes that cost no more than the ``needs``-th cheapest one vote.
     limits = np.take_along_axis(np.sort(costs, axis=1), needs[:, None] - 1, axis=1)
-    # A limit above 1 admits voters from outside the group, which makes the quorum sloppy.
-    return LocalQuorums(group, (costs <= limits) & (contacted != NO_NODE), needs, limits[:, 0] > 1)
+    voters = (costs <= limits) & (contacted != NO_NODE)
+    return LocalQuorums(group, voters, needs, is_sloppy=limits[:, 0] >= _SITE_FALLBACK_COST)
+
+
+def _witnesses(targets: Targets, serving_sites: Integers, is_in_site: Mask, ranks: Sequence[int]) -> Mask:
+    """Return a mask of each row's witness: its first primary in the best-ranked other site.
+
+    Only this node's site gets witnesses, and only where it has an even number of primaries.
+    """
+    copies = is_in_site.sum(axis=1)
+    needs_witness = (serving_sites == 0) & (copies > 0) & (copies % 2 == 0)
+    remote_ranks = np.where(is_in_site, LAST_RANK, np.array(ranks)[targets.primaries])
+    is_nearest = np.arange(targets.n) == remote_ranks.argmin(axis=1)[:, None]
+    is_witness: Mask = is_nearest & needs_witness[:, None]
+    return is_witness
 
 
 def joint_quorums(
@@ -116,40 +138,51 @@ def joint_quorums(
     local: LocalQuorums,
     ranks: Sequence[int],
     stale: Collection[NodeId],
-    voters: Collection[NodeId],
+    available: Collection[NodeId],
 ) -> LocalQuorums:
-    """Widen quorums to all voting primaries, where the first site with voters has only stale primaries.
+    """Widen the quorums of partitions whose preferred site is back, but is still stale.
 
-    That site and its fallback site may each have acknowledged writes that the other lacks.
+    Suppose that site A was cut off, and B served in its place. Each may have acknowledged writes that the
+    other lacks, so a quorum needs all available primaries of both. While A has no available primary, or once
+    one of them is no longer stale, the usual quorum stays.
+
+    Args:
+        ranks: The rank of each node's site. A row's preferred site is the best with an available primary.
+        available: The nodes that respond and accept writes.
     """
-    is_voting = mask_of(targets.nodes, voters)[targets.primaries]
-    costs = np.where(is_voting, np.array(ranks)[targets.primaries], LAST_RANK)
-    is_current = (costs == costs.min(axis=1)[:, None]) & ~mask_of(targets.nodes, stale)[targets.primaries]
-    return all_voters(targets, local, voters, ~is_current.any(axis=1))
+    is_available = mask_of(targets.nodes, available)[targets.primaries]
+    costs = np.where(is_available, np.array(ranks)[targets.primaries], LAST_RANK)
+    is_preferred = costs == costs.min(axis=1)[:, None]
+    is_up_to_date = is_preferred & ~mask_of(targets.nodes, stale)[targets.primaries]
+    return all_voters(targets, local, available, ~is_up_to_date.any(axis=1))
 
 
-def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId], rows: Mask) -> LocalQuorums:
-    """Widen the quorums of the partitions in ``rows`` to all voting primaries, unless these are too few.
+def all_voters(
+    targets: Targets, local: LocalQuorums, available: Collection[NodeId], rows: Mask
+) -> LocalQuorums:
+    """Widen the quorums of the partitions in ``rows`` to all available primaries, unless they are too few.
 
     Such a quorum needs the reply of every one of them, because any may be the only one with a write.
     """
-    is_voting = mask_of(targets.nodes, voters)[targets.primaries]
-    counts = is_voting.sum(axis=1)
+    is_available = mask_of(targets.nodes, available)[targets.primaries]
+    counts = is_available.sum(axis=1)
     is_joint = rows & (counts >= local.needs)
     return local._replace(
-        voters=np.where(is_joint[:, None], is_voting, local.voters),
+        voters=np.where(is_joint[:, None], is_available, local.voters),
         needs=np.where(is_joint, counts, local.needs),
     )
 
 
-def is_fallback_quorum(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
+def is_fallback_quorum(
+    targets: Targets, local: LocalQuorums, serving_sites: Integers, ranks: Sequence[int]
+) -> Mask:
     """Return a mask of the partitions whose quorum may not intersect the quorums of their first site.
 
     That is the case if a fallback site serves the partition, or if its quorum is sloppy.
     """
     costs = np.array(ranks)[targets.primaries]
     first = np.take_along_axis(targets.primaries, costs.argmin(axis=1)[:, None], axis=1)[:, 0]
-    is_elsewhere: Mask = sites_of(targets, first) != sites
+    is_elsewhere: Mask = sites_of(targets, first) != serving_sites
     return is_elsewhere | local.is_sloppy
 
 
@@ -167,8 +200,9 @@ def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -
 
     def votes(site: _Site) -> int:
         # Any responding primary of another site is taken for the witness, so this may overestimate.
-        has_witness = primaries.count(site) % 2 == 0 and responding.count(site) < len(responding)
-        return responding.count(site) + has_witness
+        count = responding.count(site)
+        has_witness = primaries.count(site) % 2 == 0 and count < len(responding)
+        return count + 1 if has_witness else count
 
     return {site for site in responding if votes(site) > primaries.count(site) // 2}
 
@@ -179,13 +213,12 @@ def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) ->
     is_counted = contacted != NO_NODE if with_fallbacks else contacted == targets.primaries
     lacking: Mask
     if need == quorum.EACH:
-        primary_sites, answering = sites_of(targets, targets.primaries), sites_of(targets, contacted)
+        primary_sites, contacted_sites = sites_of(targets, targets.primaries), sites_of(targets, contacted)
         lacking = np.zeros(len(primary_sites), dtype=np.bool_)
         for site in {*targets.sites}:
             copies = (primary_sites == site).sum(axis=1)
-            live = (is_counted & (primary_sites == site) & (answering == site)).sum(axis=1)
-            # A site needs a majority of its copies, and nothing if it has none.
-            lacking |= live < copies // 2 + (copies > 0)
+            live = (is_counted & (primary_sites == site) & (contacted_sites == site)).sum(axis=1)
+            lacking |= (copies > 0) & (live <= copies // 2)
     else:
         lacking = is_counted.sum(axis=1) < (nearest_quorums(targets).needs if need == quorum.LOCAL else need)
     return lacking
@@ -207,7 +240,8 @@ def read_quorum(
     live = [number for number in contacted.tolist() if number != NO_NODE]
     if r >= 0:
         return r, live
-    # ``each``: so few replies may be missing that even the smallest site keeps its majority.
+    # ``each``: so few replies may be missing that even the smallest site keeps its majority. With one site
+    # that is a majority, which is also right for ``local``.
     copies = Counter(targets.sites[number] for number in targets.primaries[partition].tolist())
     return targets.n - min((count - 1) // 2 for count in copies.values()), live
 
@@ -220,13 +254,16 @@ def comparison_quorum(
     A witness is left out while enough primaries of this site are not ``avoided``.
     """
     need, eligible = read_quorum(targets, partition, r, local)
-    live = live_primaries(targets, partition)
-    # Subtract this node's own vote, unless it is a live primary that the quorum excludes. PR counts any
-    # primary, so it always includes this node.
-    need = max(need - (targets.me in eligible or targets.me not in live), pr - 1)
+    live = live_primaries_of(targets, partition)
+    if targets.me not in live:
+        # A node that is not a primary has no copy to confirm, so it gets no candidates.
+        return max(need, pr) - 1, ()
+    if targets.me in eligible:
+        need -= 1
+    # PR counts any primary, so it always includes this node.
+    need = max(need, pr - 1)
     others = [number for number in live if number != targets.me and number in eligible]
-    near = [number for number in others if not targets.sites[number]]
+    near = [number for number in others if targets.sites[number] == 0]
     if r == quorum.LOCAL and sum(targets.nodes[number] not in avoided for number in near) >= need:
         others = near
-    # A node that is not a primary has no copy to confirm, so it gets no candidates.
-    return need, tuple([targets.nodes[number] for number in others if targets.me in live])
+    return need, tuple([targets.nodes[number] for number in others])

@@ -23,8 +23,8 @@ class QuorumSizes(NamedTuple):
     pw: int
 
     @property
-    def write(self) -> int:
-        """The minimum number of replicas that have an acknowledged write."""
+    def acknowledged_min(self) -> int:
+        """A lower bound on the replicas that have an acknowledged write. A site quorum counts as only 1."""
         return max(self.w, self.pw, 1)
 
     def needs_write_back(self, n: int) -> bool:

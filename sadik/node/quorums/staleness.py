@@ -12,6 +12,8 @@ The model follows Bailis et al. ("Probabilistically Bounded Staleness", VLDB 201
 
 A quasi-Monte Carlo lattice replaces random sampling. A few thousand points are accurate to a thousandth, and
 give the same result each time.
+
+``LastHour`` selects the recent samples from the node's cumulative counters.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class LastHour:
         self._counters = counters
         self._samples: deque[tuple[int, Sequence[int]]] = deque()
 
-    def look(self, now_ns: int) -> None:
+    def sample(self, now_ns: int) -> None:
         """Sample the counters, if the last sample is a minute old."""
         samples = self._samples
         if not samples:
@@ -109,38 +111,38 @@ def predict(
         times_ms: The times after a write at which ``fresh`` is evaluated.
         points: The number of simulated pairs of a write and a read.
     """
-    reads, writes, disks = (histograms[operation] for operation in OPERATIONS)
+    read_histogram, write_histogram, disk_histogram = (histograms[operation] for operation in OPERATIONS)
     # Each array has one row per replica, and one column per simulated pair. Row 0 coordinates the write. The
     # random inputs are n rows each for the writes, fsyncs and reads, one for the coordinator's fsync, and one
     # that picks the coordinator of the read. A write and its return trip share a quantile.
     quantiles = _lattice(3 * n + 2, points)
-    return_trip = reads.times_ms(quantiles[:n]) / 2
-    written = np.maximum(writes.times_ms(quantiles[:n]), return_trip)
-    synced = disks.times_ms(quantiles[n : 2 * n]) if sum(disks.counts) else 0
+    return_trip = read_histogram.times_ms(quantiles[:n]) / 2
+    written = np.maximum(write_histogram.times_ms(quantiles[:n]), return_trip)
+    synced = disk_histogram.times_ms(quantiles[n : 2 * n]) if sum(disk_histogram.counts) else 0
     # ``arrival`` is when a replica has the write, and ``written`` when the coordinator has its
     # acknowledgement.
     arrival = np.maximum(written - synced - return_trip, return_trip)
-    read = reads.times_ms(quantiles[2 * n : 3 * n])
+    read = read_histogram.times_ms(quantiles[2 * n : 3 * n])
     arrival[0] = 0
-    written[0] = disks.times_ms(quantiles[-2]) if sum(disks.counts) else 0
+    written[0] = disk_histogram.times_ms(quantiles[-2]) if sum(disk_histogram.counts) else 0
     # A random replica coordinates the read.
     read[(quantiles[-1] * n).astype(np.int64), np.arange(points)] = 0
     # ``seen[r]``: the earliest start of a read at which one of its r + 1 fastest replicas has the write.
     first = np.argsort(read, axis=0, kind="stable")
     seen = np.minimum.accumulate(np.take_along_axis(arrival - read / 2, first, axis=0), axis=0)
-    read.sort(axis=0)
-    written.sort(axis=0)
+    # From here on, row i has the latency of the (i + 1)-th fastest reply.
+    read_by_rank, written_by_rank = np.sort(read, axis=0), np.sort(written, axis=0)
     # ``waits[r, w]``: how long after its (w + 1)-th acknowledgement such a read sees the write.
-    waits = seen[:, np.newaxis] - written[np.newaxis]
-    for samples in (read, written, waits):
+    waits = seen[:, np.newaxis] - written_by_rank[np.newaxis]
+    for samples in (read_by_rank, written_by_rank, waits):
         samples.sort(axis=-1)
     last = int(points * (1 - _TAIL))
     return [
         QuorumPrediction(
             r + 1,
             w + 1,
-            float(read[r, last]),
-            float(written[w, last]),
+            float(read_by_rank[r, last]),
+            float(written_by_rank[w, last]),
             max(0.0, float(waits[r, w, last])),
             (np.searchsorted(waits[r, w], times_ms, "right") / points).tolist(),
         )

@@ -532,6 +532,6 @@ def _may_hold_write_quorum(
     # A negative `w` stands for a quorum that is counted by site, such as `w=local`. Otherwise `write` is
     # the number of replicas that a write needs.
     if sizes.w >= 0:
-        return len(unsynced) >= sizes.write
+        return len(unsynced) >= sizes.acknowledged_min
     sites = site_quorums.sites_with_quorum(unsynced, old)
     return any(site == own or own not in old or new.count(site) < old.count(site) for site in sites)

@@ -34,7 +34,7 @@ def test_all_buckets_take_more_than_a_grant_on_each_known_one(level, bucket, rig
 @pytest.mark.parametrize("right", Permission)
 def test_operator_may_do_everything_and_a_new_user_only_log_in(right) -> None:
     assert OPERATOR.may(right, b"any")
-    assert User("new", []).may(right, b"any") is (right in (Permission.STRANGER, Permission.ANYONE))
+    assert User("new", []).may(right, b"any") is (right in (Permission.PUBLIC, Permission.AUTHENTICATED))
 
 
 def test_refusal_names_who_and_what() -> None:

@@ -139,7 +139,7 @@ def test_bytes_of_a_bucket_count_once_whatever_its_copies(nodes: int) -> None:
             await cluster.pass_s(3)
             assert [is_full(each) for each in quotas] == [False] * nodes
             for each in quotas:
-                assert each.use(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(910_000, rel=0.02)
+                assert each.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(910_000, rel=0.02)
             await fill(cluster, BUCKET, range(90, 110))
             await cluster.pass_s(3)
             assert [is_full(each) for each in quotas] == [True] * nodes
@@ -182,7 +182,7 @@ def test_a_restart_while_a_site_is_down_does_not_change_the_usage(copies: str) -
             quotas = quotas_of(cluster)
             await cluster.pass_s(12)
             for each in quotas:
-                assert each.use(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
+                assert each.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
 
     run(scenario())
 

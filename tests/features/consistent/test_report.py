@@ -12,7 +12,8 @@ from sadik.features.consistent.report import (
     without_majority,
 )
 from sadik.features.consistent.voting import NO_BALLOT, Ballot, Position, Voter
-from sadik.features.operations.stop_check import losses, non_voters
+from sadik.features.operations.stop_advisor import non_voters
+from sadik.features.operations.stop_check import Availability, losses
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.node_reports import by_name, overview_of, scraped
 from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
@@ -141,7 +142,12 @@ def test_can_stop_counts_only_primaries_that_vote():
             assert f"{second} is not up to date in a strongly consistent bucket" in await refusal()
             layout = cluster.node("n1").members.view.layout
             assert not list(
-                losses(first, layout, cluster.names, (), [(BUCKET, BucketProperties())], [second])
+                losses(
+                    first,
+                    layout,
+                    Availability(cluster.names, not_voting=[second]),
+                    [(BUCKET, BucketProperties())],
+                )
             )
 
             made.pop(second).stop()

@@ -17,8 +17,8 @@ N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 def test_parts_of_all_nodes_add_up() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            overview = cluster.node("n1").administration._overview
-            assert len(await overview.parts()) == 3
+            overview = cluster.node("n1").administration._rebalancing
+            assert len(await overview.statistics_by_process()) == 3
             found = overview.document_of(
                 {
                     N1: RebalancingStatistics(
@@ -42,10 +42,12 @@ def test_parts_of_all_nodes_add_up() -> None:
 def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            overview = cluster.node("n1").administration._overview
+            overview = cluster.node("n1").administration._rebalancing
             free_ms = overview.takes_ms(1 << 30)
             assert (await overview.limit(1000))["bytes_per_second_max"] == 1000
-            assert [part.bytes_per_second_max for part in (await overview.parts()).values()] == [1000] * 3
+            assert [
+                part.bytes_per_second_max for part in (await overview.statistics_by_process()).values()
+            ] == [1000] * 3
             assert overview.takes_ms(5000) == 5000
             await cluster.isolate("n3")
             with pytest.raises(Unavailable, match="set on all nodes except n3") as missed:
@@ -61,7 +63,7 @@ def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
 def test_question_that_is_none_changes_nothing() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
-            overview = cluster.node("n1").administration._overview
+            overview = cluster.node("n1").administration._rebalancing
             for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
                 with pytest.raises(ProtocolError, match="cannot decode RebalancingRequest"):
                     overview._endpoint._serve(N2, payload)

@@ -8,7 +8,8 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sadik.features.operations.stop_check import absences, losses
+from sadik.features.operations.stop_advisor import impairments
+from sadik.features.operations.stop_check import Availability, losses
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING, Layout
 from sadik.members.layout_node import LayoutNode
@@ -30,7 +31,7 @@ def lost(
     names = layout.all_nodes
     up = [name for number, name in enumerate(names) if number not in down]
     late = [names[number] for number in behind]
-    return dict(losses(names[node], layout, up, late, [(b"b", bucket)])).get(b"b", "")
+    return dict(losses(names[node], layout, Availability(up, late), [(b"b", bucket)])).get(b"b", "")
 
 
 def test_nodes_that_stop_together_count_as_one_stop() -> None:
@@ -38,9 +39,11 @@ def test_nodes_that_stop_together_count_as_one_stop() -> None:
     layout = layout_of(nodes_of(3))
     node, *others = names = layout.all_nodes
     buckets = [(b"b", BucketProperties(w=1, r=1))]
-    assert not dict(losses(node, layout, names, (), buckets, also_stopping=others[:1]))
-    assert dict(losses(node, layout, names, (), buckets, also_stopping=others))
-    assert not dict(losses(node, layout, others, (), buckets, also_stopping=others)), "it is down already"
+    assert not dict(losses(node, layout, Availability(names), buckets, also_stopping=others[:1]))
+    assert dict(losses(node, layout, Availability(names), buckets, also_stopping=others))
+    assert not dict(losses(node, layout, Availability(others), buckets, also_stopping=others)), (
+        "it is down already"
+    )
 
 
 def test_who_takes_part_is_told_by_reports() -> None:
@@ -64,7 +67,7 @@ def test_who_takes_part_is_told_by_reports() -> None:
         "time_ms": 50_000,
         "nodes": [{"node": name, "report": odd.get(name, report)} for name in "abcdefgh"],
     }
-    down, behind = absences(members, overview)
+    down, behind = impairments(members, overview)
     assert down == {"a": "a is down", "b": "b has not reported yet", "c": "c refuses writes"}
     assert behind == {
         "e": "e is still receiving hints",
@@ -155,8 +158,8 @@ def test_a_node_beside_the_layout_takes_nothing() -> None:
     """Nor does any stop while there is no layout yet."""
     layout = layout_of(nodes_of(3))
     up = [*layout.names, NodeId("spare")]
-    assert list(losses(NodeId("spare"), layout, up, [], [(b"b", DEFAULT)])) == []
-    assert list(losses(NodeId("a"), Layout.empty(8), [NodeId("a")], [], [(b"b", DEFAULT)])) == []
+    assert list(losses(NodeId("spare"), layout, Availability(up), [(b"b", DEFAULT)])) == []
+    assert list(losses(NodeId("a"), Layout.empty(8), Availability([NodeId("a")]), [(b"b", DEFAULT)])) == []
 
 
 @settings(max_examples=100)
@@ -196,7 +199,11 @@ def test_a_loss_without_a_temporary_part_remains_when_all_nodes_are_back(data: s
 
     def loses(down: Collection[NodeId], behind: Collection[NodeId], *, only_temporary: bool = False) -> bool:
         up = [name for name in names if name not in down]
-        return any(losses(names[0], layout, up, behind, [(b"b", bucket)], only_temporary=only_temporary))
+        return any(
+            losses(
+                names[0], layout, Availability(up, behind), [(b"b", bucket)], only_temporary=only_temporary
+            )
+        )
 
     assert not loses((), (), only_temporary=True)
     if loses(down, behind, only_temporary=True):

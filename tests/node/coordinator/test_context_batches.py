@@ -326,7 +326,7 @@ def stage_of(*, deadline_ns=0, is_ordered=False, from_node=False, tracker=None):
 
 def idle_server():
     server = Mock()
-    server.node.events.of_commands = server.node.buckets.is_strong.return_value = False
+    server.node.events.has_command_events = server.node.buckets.is_strong.return_value = False
     server.node.batches.deadline_ns.return_value = 500
     return server
 

@@ -48,7 +48,11 @@ def test_write_back_is_needed_if_reads_meet_all_writes_but_not_each_other(r, w, 
 
 def test_primaries_count_as_replicas() -> None:
     """Where every replica is a primary, the greater number decides."""
-    assert QuorumSizes(r=1, w=3, pr=2, pw=1).write == QuorumSizes(r=1, w=1, pr=2, pw=3).write == 3
+    assert (
+        QuorumSizes(r=1, w=3, pr=2, pw=1).acknowledged_min
+        == QuorumSizes(r=1, w=1, pr=2, pw=3).acknowledged_min
+        == 3
+    )
 
 
 def test_a_whole_collection_needs_a_majority_of_its_own_site_or_of_each() -> None:

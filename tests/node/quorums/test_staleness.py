@@ -55,7 +55,7 @@ def test_the_last_hour_forgets_earlier_counts() -> None:
     growth = {}
     for second in range(0, 7201, 10):
         counters[0] += second < 1800
-        hour.look(second * 10**9)
+        hour.sample(second * 10**9)
         growth[second] = hour.growth()[0]
     assert growth[0] == 6
     assert growth[3000] == 185

@@ -102,7 +102,7 @@ def _operation(route: Route, endpoint: Endpoint[Any, Any], limits: HttpLimits) -
         },
         **{str(status): {"$ref": "#/components/responses/Problem"} for status in _errors(route, endpoint)},
     }
-    if endpoint.permission is Permission.STRANGER:
+    if endpoint.permission is Permission.PUBLIC:
         operation["security"] = [{}]
     return operation
 
@@ -122,7 +122,7 @@ def _errors(route: Route, endpoint: Endpoint[Any, Any]) -> list[int]:
     statuses = [405, 500, *endpoint.errors]
     if route.policy.query != "ignored":
         statuses.append(400)
-    if endpoint.permission is not Permission.STRANGER:
+    if endpoint.permission is not Permission.PUBLIC:
         statuses.append(401)
     if endpoint.permission.level > Level.NONE:
         statuses.append(403)

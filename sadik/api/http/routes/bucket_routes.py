@@ -25,7 +25,7 @@ async def properties(request: Request[None]) -> web.Response:
     """Properties of a bucket."""
     document = _properties(request)
     if (quotas := request.services.quotas) is not None:
-        document |= quotas.bucket_use(request.bucket, request.user.name)
+        document |= quotas.bucket_usage(request.bucket, request.user.name)
     return json_response(msgspec.json.encode(document))
 
 

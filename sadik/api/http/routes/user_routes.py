@@ -129,6 +129,6 @@ def _user_document(account: Account, quotas: Quotas | None) -> User:
     for limit_name in _LIMITS:
         if limit := getattr(account, limit_name):
             document[limit_name] = limit
-    if quotas is not None and (usage := quotas.use(b"u" + account.name.encode())):
+    if quotas is not None and (usage := quotas.usage(b"u" + account.name.encode())):
         document["use"] = cast(Use, usage["use"])
     return document

@@ -25,7 +25,7 @@ async def find_refused(
 
     Later commands may have been applied, too.
     """
-    if server.node.events.of_fast_writes:
+    if server.node.events.has_fast_write_events:
         numbered = enumerate(await server.executor.execute(session, commands))
         return next(((number, reply) for number, reply in numbered if isinstance(reply, Failure)), None)
     limits = server.limits

@@ -110,7 +110,7 @@ _FUNCTION: Final = (
         *("function|flush", -2, ("noscript",), 0, 0, 0, _SCRIPTING, "7.0.0"),
         "Has no effect, because functions are not supported.",
         function_flush,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
 )
 _MEMORY: Final = (
@@ -133,21 +133,21 @@ ROWS: Final = (
         *("role", 1, ("noscript", "loading", "stale", "fast"), 0, 0, 0, _SERVER, "2.8.12"),
         "Always reports a master without replicas, because every node accepts reads and writes.",
         role,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("info", -1, _OPEN, 0, 0, 0, _SERVER, "1.0.0", "Shows the node's status and statistics.", info),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("time", 1, ("loading", "stale", "fast"), 0, 0, 0, _SERVER, "2.6.0", "Shows the node's time.", time),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("wait", 3, ("noscript",), 0, 0, 0, "generic", "3.0.0"),
         "Always returns 0, because every write already waits for its quorum.",
         wait,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("monitor", 1, (*_OPEN, "noscript", "no_multi"), 0, 0, 0, _SERVER, "1.0.0"),

@@ -287,7 +287,7 @@ ROWS: Final = (
                     "Shows the ID of this connection.",
                     client_id,
                 ),
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 *(
@@ -302,7 +302,7 @@ ROWS: Final = (
                     "Shows the name of this connection.",
                     get_name,
                 ),
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 *(
@@ -317,7 +317,7 @@ ROWS: Final = (
                     "Sets the name of this connection.",
                     set_name,
                 ),
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 *(
@@ -332,11 +332,11 @@ ROWS: Final = (
                     "Sets the client library's name or version.",
                     set_library,
                 ),
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 *("client|info", 2, _FLAGS, 0, 0, 0, _GROUP, "6.2.0", "Describes this connection.", info),
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 *("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Lists the client connections."),
@@ -360,7 +360,7 @@ ROWS: Final = (
                 *("client|reply", 3, _NOT_IN_MULTI, 0, 0, 0, _GROUP, "3.2.0"),
                 "Switches replies off or on.",
                 reply,
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
             Command(
                 "client|no-evict",
@@ -378,7 +378,7 @@ ROWS: Final = (
                 *("client|no-touch", 3, _FLAGS, 0, 0, 0, _GROUP, "7.2.0"),
                 "Has no effect: every read counts as an access.",
                 accept_switch,
-                right=Permission.ANYONE,
+                right=Permission.AUTHENTICATED,
             ),
         ),
     ),

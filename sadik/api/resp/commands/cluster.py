@@ -131,7 +131,7 @@ def accept(call: Call) -> Reply:
 
 
 def _row(name: str, arity: int, since: str, summary: str, handler: Handler, *flags: str) -> Command:
-    right = Permission.OPERATE if "admin" in flags else Permission.ANYONE
+    right = Permission.OPERATE if "admin" in flags else Permission.AUTHENTICATED
     return Command(name, arity, ("noscript", *flags), 0, 0, 0, _GROUP, since, summary, handler, right=right)
 
 

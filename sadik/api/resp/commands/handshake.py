@@ -185,7 +185,7 @@ _GROUP: Final = "connection"
 ROWS: Final = (
     Command(
         *("ping", -1, ("fast",), 0, 0, 0, _GROUP, "1.0.0", "Returns PONG, or the given message.", ping),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         "echo",
@@ -198,7 +198,7 @@ ROWS: Final = (
         "1.0.0",
         "Echoes the given message.",
         echo,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         "quit",
@@ -211,7 +211,7 @@ ROWS: Final = (
         "1.0.0",
         "Closes the connection.",
         quit_,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *(
@@ -226,7 +226,7 @@ ROWS: Final = (
             "Resets the connection to its initial state.",
             reset,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *(
@@ -241,12 +241,12 @@ ROWS: Final = (
             "Selects the bucket with the given database number.",
             select,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("auth", -2, _NO_AUTH_FLAGS, 0, 0, 0, _GROUP, "1.0.0", "Logs in."),
         awaited=auth,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         "hello",
@@ -259,6 +259,6 @@ ROWS: Final = (
         "6.0.0",
         "Chooses RESP2 or RESP3.",
         awaited=hello,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
 )

@@ -45,7 +45,7 @@ def command_row(commands: Commands) -> Command:
             since,
             summary,
             bound,
-            right=Permission.ANYONE,
+            right=Permission.AUTHENTICATED,
         )
 
     subcommands = (

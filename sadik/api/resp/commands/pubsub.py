@@ -162,7 +162,7 @@ ROWS: Final = (
     Command(
         *("unsubscribe", -1, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Unsubscribes from channels."),
         handler=unsubscribe,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("psubscribe", -2, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Subscribes to channel patterns."),
@@ -172,7 +172,7 @@ ROWS: Final = (
     Command(
         *("punsubscribe", -1, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Unsubscribes from channel patterns."),
         handler=punsubscribe,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("spublish", 3, (*_OPEN, "fast"), *_SHARDED, "Sends a message to a sharded channel."),
@@ -187,7 +187,7 @@ ROWS: Final = (
     Command(
         *("sunsubscribe", -1, _LISTENING, *_SHARDED, "Unsubscribes from sharded channels."),
         handler=sunsubscribe,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     container(
         "pubsub",

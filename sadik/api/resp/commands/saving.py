@@ -75,6 +75,6 @@ ROWS: Final = (
             "Shows the time of the last SAVE.",
             lastsave,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
 )

@@ -147,7 +147,7 @@ def _row(
     return Command(
         *(f"sentinel|{name}", arity, _FLAGS, 0, 0, 0, _GROUP, since, summary, handler),
         awaited=awaited,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     )
 
 

@@ -159,11 +159,11 @@ ROWS: Final = (
             "Turns invalidation messages for client-side caching on or off.",
         ),
         awaited=tracking,
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *("client|caching", 3, *_ROW, "6.0.0", "Sets whether the next command's keys are tracked.", caching),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *(
@@ -174,7 +174,7 @@ ROWS: Final = (
             "Shows which client receives this connection's invalidations.",
             get_redirect,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
     Command(
         *(
@@ -185,6 +185,6 @@ ROWS: Final = (
             "Shows this connection's tracking settings.",
             tracking_info,
         ),
-        right=Permission.ANYONE,
+        right=Permission.AUTHENTICATED,
     ),
 )

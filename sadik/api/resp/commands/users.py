@@ -49,11 +49,11 @@ def acl_row(commands: Commands) -> Command:
             -2,
             "Lists categories of commands.",
             partial(cat, commands),
-            Permission.ANYONE,
+            Permission.AUTHENTICATED,
         ),
         row("list", 2, "Lists users with their permissions.", list_),
         row("users", 2, "Lists the names of users.", users),
-        row("whoami", 2, "Shows who is logged in.", who_am_i, Permission.ANYONE),
+        row("whoami", 2, "Shows who is logged in.", who_am_i, Permission.AUTHENTICATED),
     )
     return container("acl", _GROUP, "6.0.0", "Shows users and their permissions.", subcommands)
 

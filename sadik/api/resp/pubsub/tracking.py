@@ -187,7 +187,7 @@ class TrackingTable:
         tracker.is_broken = tracker.is_marked = False
         session.origin = CallOrigin(session.id) if noloop else None
         self._use(tracker, session.bucket)
-        await until(self._notices.is_confirmed, FOLLOW_MS + self._peers.limits.extra_ms())
+        await until(self._notices.are_follows_answered, FOLLOW_MS + self._peers.limits.extra_ms())
         tracker.prefixes = prefixes
 
     def stop(self, session: Session) -> None:

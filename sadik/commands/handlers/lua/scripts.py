@@ -101,7 +101,7 @@ def _part(
     summary: str,
     handler: Handler | None = None,
     awaited: AwaitedHandler | None = None,
-    right: Permission = Permission.ANYONE,
+    right: Permission = Permission.AUTHENTICATED,
 ) -> Command:
     return Command(
         f"script|{name}",

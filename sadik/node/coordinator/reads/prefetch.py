@@ -57,7 +57,7 @@ class Prefetcher:
         targets = view.targets(bucket.properties.n, bucket.name)
         shares: dict[int, list[bytes]] = {}
         for digest in () if view.alone else digests:
-            for number in selection.live_primaries(targets, view.partition_of(digest)):
+            for number in selection.live_primaries_of(targets, view.partition_of(digest)):
                 shares.setdefault(number, []).append(digest)
         for number, share in shares.items():
             if number != view.me and self._calling < _CALLS_MAX:
