@@ -71,6 +71,10 @@ _IGNORED_PREFIXES = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
 """An empty directory may have files whose names begin with these; systems put the last two there."""
 
 
+class _DamagedRecord(WrongFormat):
+    """A record that its twin may replace. One of a newer format is not damaged, and must stay untouched."""
+
+
 class IdentityRecord(msgspec.Struct, frozen=True):
     """The metadata of a data directory. Only ``is_copied`` ever changes, once.
 
@@ -256,7 +260,7 @@ def _check_hash(record: IdentityRecord, parts: Parts, subject: str) -> None:
 def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord | None:
     """Read the record, or restore it from its copy if it is missing or damaged; None if neither exists.
 
-    Raises ``WrongFormat`` if the record is damaged and has no copy.
+    Raises ``WrongFormat`` if the record is damaged and has no copy, or has a newer format.
     """
     path = f"{directory}/{FILE_NAME}"
     if not files.exists(path):
@@ -264,7 +268,7 @@ def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord |
     else:
         try:
             return _read(files, path)
-        except WrongFormat as error:
+        except _DamagedRecord as error:
             damage = error
     # Each engine has a directory of its name.
     copy = next(filter(None, (_read_copy(files, directory, name) for name in parts.engines.names())), None)
@@ -277,9 +281,9 @@ def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord |
 
 
 def _read_copy(files: Files, directory: str, engine: str) -> IdentityRecord | None:
-    """Read the copy in the engine's directory; None if it is missing or unreadable."""
+    """Read the copy in the engine's directory; None if it is missing or damaged."""
     path = f"{directory}/{engine}/{FILE_NAME}"
-    with suppress(WrongFormat):
+    with suppress(_DamagedRecord):
         return _read(files, path) if files.exists(path) else None
     return None
 
@@ -436,11 +440,11 @@ def read_versioned(files: Files, path: str, kind: type[_Record], format_max: int
 def _read(files: Files, path: str) -> IdentityRecord:
     try:
         record = read_versioned(files, path, IdentityRecord, FORMAT)
-    except DECODE_ERRORS as error:
-        raise WrongFormat(f"{path} cannot be read: {error}") from error
+        check_partitions(record.partitions)
+    except (*DECODE_ERRORS, InvalidRequest) as error:
+        raise _DamagedRecord(f"{path} cannot be read: {error}") from error
     if record.directory and not re.fullmatch("[0-9a-f]{16}", record.directory):
-        raise WrongFormat(f"{path} cannot be read: directory is {record.directory!r}, not 16 hex digits")
-    check_partitions(record.partitions)
+        raise _DamagedRecord(f"{path} cannot be read: directory is {record.directory!r}, not 16 hex digits")
     return record
 
 

@@ -19,6 +19,7 @@ from sadik.node.identity import (
     IdentityRecord,
     check_absence,
     check_partitions,
+    copy_identity_to_engine_directory,
     joined,
     read,
     read_or_create,
@@ -108,6 +109,33 @@ def test_a_newer_format_is_refused_politely(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="format 2"):
         born(tmp_path)
     assert (tmp_path / "BIRTH").read_text() == text
+
+
+def born_with_copy(directory: Path) -> IdentityRecord:
+    record = born(directory)
+    (directory / "log").mkdir()
+    copy_identity_to_engine_directory(SystemFiles(), str(directory), record)
+    return born(directory)
+
+
+@pytest.mark.parametrize("name", ["BIRTH", "log/BIRTH"])
+def test_a_newer_format_in_one_of_the_two_records_is_not_taken_for_damage(tmp_path: Path, name: str) -> None:
+    born_with_copy(tmp_path)
+    text = '{"format": 2}'
+    (tmp_path / name).write_text(text)
+    with pytest.raises(WrongFormat, match="format 2"):
+        born(tmp_path)
+    assert (tmp_path / name).read_text() == text
+
+
+@pytest.mark.parametrize("name", ["BIRTH", "log/BIRTH"])
+def test_a_damaged_partition_count_is_restored_from_the_other_record(tmp_path: Path, name: str) -> None:
+    record, path = born_with_copy(tmp_path), tmp_path / name
+    intact = path.read_text()
+    path.write_text(intact.replace('"partitions": 1024', '"partitions": 1025'))
+    assert born(tmp_path) == record
+    copy_identity_to_engine_directory(SystemFiles(), str(tmp_path), record)
+    assert path.read_text() == intact
 
 
 def test_a_damaged_record_is_refused(tmp_path: Path) -> None:
