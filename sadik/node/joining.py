@@ -122,11 +122,20 @@ async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], until_s: fl
     """Ask the nodes that dial this one for their cluster. Returns None if none has it as a member."""
     # The IDs of clusters that do not know this node. A caller with an empty ID has no cluster itself.
     unrelated = {""}
+    has_warned = False
     while True:
         members = {peer.node: peer.cluster_id for peer in callers if peer.cluster_id not in unrelated}
-        # While a caller's cluster is unknown, a failed request is no reason to found another.
-        if not members and asyncio.get_running_loop().time() >= until_s:
-            return None
+        if asyncio.get_running_loop().time() >= until_s:
+            if not members:
+                return None
+            # This node may belong to a caller's cluster, so it founds no other, even if that caller has died.
+            if not has_warned:
+                has_warned = True
+                log.warning(
+                    "still waiting for %s, which connected earlier, to say whether this node is in its "
+                    "cluster. If that cluster is gone, restart this node",
+                    ", ".join(sorted(members)),
+                )
         for caller, cluster_id in members.items():
             with suppress(Unavailable):
                 answer = await ask_to_join(me, peers, caller)

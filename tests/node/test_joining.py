@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from sadik.config import NodeConfig, StorageConfig
+from sadik.errors import Unavailable
 from sadik.members.bootstrap import JoinAnswer
 from sadik.node import identity, joining
 from sadik.node.environment import Environment
@@ -66,3 +68,17 @@ def test_a_known_member_with_an_empty_directory_warns(join, monkeypatch, caplog,
     record, _ = join(Mock(JoinAnswer, **shared), engine)
     assert record.cluster_id == founder.cluster_id
     assert ("not mounted" in caplog.text) == warns
+
+
+def test_a_node_says_once_why_it_waits_for_a_caller_that_has_gone(monkeypatch, caplog):
+    monkeypatch.setattr(joining, "ask_to_join", AsyncMock(side_effect=Unavailable("no link")))
+    monkeypatch.setattr(joining, "_POLL_S", 0.001)
+    callers = [Mock(node="n2", cluster_id="other")]
+    caplog.set_level("WARNING", "sadik.process")
+
+    async def wait():
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(joining._rejoin("n1", Mock(), callers, until_s=0), 0.2)
+
+    run(wait())
+    assert caplog.text.count("still waiting for n2") == 1
