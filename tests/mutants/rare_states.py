@@ -56,7 +56,7 @@ def a_move_knows_the_buckets_of_its_first_look() -> Iterator[None]:
     than = SkippedSpaces.for_copies
 
     def once(self: SkippedSpaces, n: Copies) -> list[int]:
-        self._digest = self.buckets.digest()
+        self._revision = self.buckets.revision
         return than(self, n)
 
     with replaced(SkippedSpaces, "for_copies", once):

@@ -32,6 +32,7 @@ class BucketCatalog:
 
     Attributes:
         by_name: The stored buckets. A bucket that was never written or changed has no entry.
+        revision: Rises whenever a bucket's metadata is loaded or stored.
         summary: A hash of each bucket's metadata, by which gossip finds the buckets that differ.
         placement_rules: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
         hasher: The cluster's hash function; None for BLAKE3.
@@ -47,6 +48,7 @@ class BucketCatalog:
     """
 
     def __init__(self, placement: KeyPlacement) -> None:
+        self.revision = 0
         self.summary = TableSummary()
         self._placement = placement
         self.hasher = self._placement.hasher
@@ -165,6 +167,7 @@ class BucketCatalog:
 
     def _update_indexes(self, bucket: Bucket) -> None:
         """Update the gossip summary, the flags and the indexes that are derived from a bucket's metadata."""
+        self.revision += 1
         self.summary.put(bucket.name, compared_metadata(bucket))
         self._export = b""
         self._by_space[bucket.space] = bucket

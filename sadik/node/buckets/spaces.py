@@ -15,22 +15,22 @@ class SkippedSpaces:
 
     def __init__(self, buckets: BucketRegistry) -> None:
         self.buckets = buckets
-        self._digest = b""
+        self._revision = -1
         self._by_n: dict[Copies, list[int]] = {}
 
     def for_copies(self, n: Copies) -> list[int]:
         """Return the spaces to skip: other N, strongly consistent buckets, flushed data and staged copies."""
-        # `retiring` has the spaces of flushed buckets that the engine still holds. These two lists can change
-        # while the gossip digest stays the same, so they are not cached.
+        # `retiring` has the spaces of flushed buckets that the engine still holds. It shrinks without any
+        # change of a bucket, so it is not cached.
         unused = [*self.buckets.retiring, *self.buckets.staged_spaces()]
         if all(
             properties.n == n and not properties.consistent
             for properties in self.buckets.distinct_properties()
         ):
             return unused
-        digest = self.buckets.digest()
-        if digest != self._digest:
-            self._digest, self._by_n = digest, {}
+        if self._revision != self.buckets.revision:
+            self._revision = self.buckets.revision
+            self._by_n = {}
         if n not in self._by_n:
             buckets = map(self.buckets.get, self.buckets.names())
             spaces = [bucket.space for bucket in buckets if bucket.properties.n != n or bucket.is_strong]

@@ -21,3 +21,14 @@ def test_spaces_of_others_follow_every_change_of_a_bucket() -> None:
     buckets.set_properties(b"pair", BucketProperties(n=3))
     assert spaces.for_copies(3) == []
     assert set(spaces.for_copies(2)) == {own, pair, own | ELEMENTS, pair | ELEMENTS}
+
+
+def test_a_new_space_is_skipped_even_if_nothing_gossiped_has_changed() -> None:
+    """A node that drops its copy of a cache gives it a new space, but no flush timestamp."""
+    buckets = BucketRegistry(MemoryEngine())
+    spaces = SkippedSpaces(buckets)
+    buckets.set_properties(b"cache", BucketProperties(n=2))
+    before = spaces.for_copies(3)
+    buckets.truncate(b"cache", 0)
+    space = buckets.get(b"cache").space
+    assert spaces.for_copies(3) == [space, space | ELEMENTS] != before
