@@ -14,7 +14,7 @@ from typing import Final
 
 from sadik.backup.strong_copies import Reader, StrongCopies, packets_of, pieces_in
 from sadik.errors import CorruptRecord
-from sadik.features.conversions.strong_form import above, in_strong_form
+from sadik.features.conversions.strong_form import in_strong_form, without_flushed
 from sadik.kernels import packets, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.data.items import Item, encode_items
@@ -172,7 +172,7 @@ class Merged:
             # empty.
             return b""
         flushed_at = self._flush_timestamps.get(name[: 1 + name[0]])
-        return stored if flushed_at is None else above(stored, flushed_at)
+        return stored if flushed_at is None else without_flushed(stored, flushed_at)
 
     def _is_readable(self, digest: bytes) -> bool:
         values = [entry.value for engine in self.engines for entry in engine.entries(digest)]

@@ -58,7 +58,7 @@ def restoring_at(cluster: Cluster, name: str) -> RestoreService:
         peers=node.peers,
         sync=node.sync,
         throttle=Throttle(node.throttle_controller),
-        exact=node.strong_records,
+        strong=node.strong_records,
         proofs=node.proofs,
         newer=Mock(count=AsyncMock(return_value=0)),
         cluster_id=node.identity.cluster_id,

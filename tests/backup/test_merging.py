@@ -6,8 +6,9 @@ import random
 
 import pytest
 
-from sadik.backup.merging import PAGE_KEYS, Merged, above, hinted_packets
+from sadik.backup.merging import PAGE_KEYS, Merged, hinted_packets
 from sadik.env.clock import SystemClock
+from sadik.features.conversions.strong_form import without_flushed
 from sadik.ids import NodeId
 from sadik.kernels import packets, typed, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
@@ -88,9 +89,9 @@ def test_what_a_flush_has_hidden_does_not_come() -> None:
 
 def test_a_counter_that_began_before_the_flush_is_gone() -> None:
     series = typed.increment(typed.increment(b"", 0, 1, 100, 5), 0, 1, 300, 5)
-    assert above(series, 200) == b""
-    assert above(series, 99) == series
-    assert above(typed.increment(b"", 0, 1, 300, 5), 200) != b""
+    assert without_flushed(series, 200) == b""
+    assert without_flushed(series, 99) == series
+    assert without_flushed(typed.increment(b"", 0, 1, 300, 5), 200) != b""
 
 
 def test_writes_that_are_hints_alone_come_too() -> None:
@@ -126,5 +127,8 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
 )
 def test_a_field_with_a_new_expiry_reads_the_same_without_its_floor(field, flushed_at):
     stored = with_expiry(field, typed.look(field, 0, 0, True), 2, 200, 9000, 0)
-    before, after = typed.look(stored, flushed_at, 0, True), typed.look(above(stored, flushed_at), 0, 0, True)
+    before, after = (
+        typed.look(stored, flushed_at, 0, True),
+        typed.look(without_flushed(stored, flushed_at), 0, 0, True),
+    )
     assert after._replace(cleared_at=0) == before._replace(cleared_at=0)

@@ -122,7 +122,7 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
     for name, bucket in node.buckets.converting.items():
         assert bucket.conversion is not None
         driver, progress = bucket.conversion.driver, reported.get(name, ConversionProgress(name))
-        reason = progress.waits if driver in reports else f"{driver} cannot be reached"
+        reason = progress.blocked_reason if driver in reports else f"{driver} cannot be reached"
         if reason and bucket.stops_writes:
             yield (
                 "error",

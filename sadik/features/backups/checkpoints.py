@@ -114,7 +114,7 @@ class Checkpoints:
         entropy: Entropy,
         worker: Worker,
         throttle: Throttle,
-        conversions: Callable[[], str] = str,
+        conversions: Callable[[], str] = lambda: "",
     ) -> None:
         self._conversions = conversions
         self._identity = identity
@@ -128,7 +128,7 @@ class Checkpoints:
         self._pinned: dict[str, _PinnedCheckpoint] = {}
         self._timer: asyncio.TimerHandle | None = None
         if any(isinstance(part.engine, KeyValueEngine) for part in parts.values()):
-            # An earlier process may have ended during a backup.
+            # An earlier process may have ended during a backup. `Files` cannot remove a directory.
             shutil.rmtree(f"{directory}/{engine_copy.DIRECTORY}", ignore_errors=True)
 
     async def begin(self, part: str) -> dict[str, Any]:
@@ -258,6 +258,7 @@ class Checkpoints:
     def release(self, checkpoint: str) -> None:
         """Release a checkpoint. An unknown name is ignored."""
         if (pinned := self._pinned.pop(checkpoint, None)) is not None:
+            # A lost checkpoint is released already, which makes this call do nothing.
             pinned.checkpoint.release()
 
     def stop(self) -> None:
@@ -289,8 +290,8 @@ class Checkpoints:
         now_ns = self._clock.monotonic_ns()
         for name, pinned in list(self._pinned.items()):
             is_idle = now_ns - pinned.used_ns > LEASE_S * 1e9
-            # A released checkpoint keeps its entry while the backup asks for it, so that `_find` can give the
-            # reason.
+            # A released checkpoint keeps its entry, so that `_find` can give the reason: until its lease
+            # would have expired, or else until the next check.
             if pinned.lost and is_idle:
                 del self._pinned[name]
             elif not pinned.lost and (is_full or is_idle):

@@ -28,8 +28,9 @@ class RestoredConfig(TypedDict):
     """Outcome of the restore of users and settings, as lists of names.
 
     Attributes:
-        users_kept: Users whose credentials, permissions or limits differ here, or removed in the backup.
-        users_removed: Users that were removed here, and stay removed.
+        users_kept: Users that the restore has left as they are here, although the backup has other
+            credentials, permissions or limits for them, or has them as removed.
+        users_removed: Users of the backup that were removed here, and that the restore has left removed.
         users_left_out: Users that the cluster lacks, and that were not added because of ``obstacle``.
         settings_kept: Settings that have another value here.
     """
@@ -61,7 +62,8 @@ class ConfigRestorer:
 
         Args:
             users, settings: The backup's tables, as gossip encodes them.
-            adds_users: None adds users only to a cluster that has none of its own.
+            adds_users: True adds the users, False does not, and None adds them only to a cluster that has
+                none of its own.
         Raises:
             InvalidRequest: A table cannot be read. Nothing was changed.
             LimitReached, StorageError: Not all records could be stored. The call may be repeated.

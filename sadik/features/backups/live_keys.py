@@ -16,6 +16,9 @@ from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.data.items import has_value, key_bytes
 
+_NO_FLUSH = 0
+"""The flush timestamp that hides nothing. The restore has left out the flushed records already."""
+
 
 def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iterator[int]:
     """Yield those of ``indexes`` whose records are live keys. The batch is sorted by digest.
@@ -34,7 +37,11 @@ def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iter
             continue
         # Skip an invalid version set, because the replicas will reject it.
         try:
-            view = None if versions.is_lasting_value(stored, 0) else typed.look(stored, 0, now_ms)
+            view = (
+                None
+                if versions.is_lasting_value(stored, _NO_FLUSH)
+                else typed.look(stored, _NO_FLUSH, now_ms)
+            )
         except CorruptRecord:
             continue
         # `view` is None for a plain value without a TTL, which is live. `kind` is set for a collection.
@@ -53,14 +60,16 @@ def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iter
 
 def completes_live_key(piece: Piece, now_ms: int) -> bool:
     """Whether a piece is the last or only piece of a live key in a strongly consistent bucket."""
-    stored = piece.key[2]
-    if not (view := typed.look(stored, 0, now_ms)).kind:
+    _, _, stored = piece.key
+    view = typed.look(stored, _NO_FLUSH, now_ms)
+    if not view.kind:
         return has_value(view)
-    # All pieces of a collection but the last have its key marked as unfinished.
+    # All pieces of a collection but the last have its key marked as unfinished. A backup puts only elements
+    # with a value into pieces, so the last one decides, unless its hash fields have all expired since.
     is_last = marked(stored, is_unfinished=False) == stored
     return is_last and any(_is_live_element(element, view, now_ms) for _, _, element in piece.elements)
 
 
 def _is_live_element(stored: bytes, head: typed.View, now_ms: int) -> bool:
     """Whether an element has a value that the last delete of its key (``cleared_at``) does not hide."""
-    return has_value(typed.look(stored, head.cleared_at, now_ms, True))
+    return has_value(typed.look(stored, head.cleared_at, now_ms, element=True))

@@ -1,8 +1,8 @@
 """Counts the keys of a backup that the cluster has changed or deleted since the backup.
 
 A restore (``restoring.py``) reports this number. A replica's reply to a merge does not tell whether the
-merged version has won, so the restoring node then sends the keys' timestamps to the replicas in a NEWER
-request. Each replica replies with the number of keys for which it stores a greater timestamp.
+merged version has won, so the restoring node then sends each key's timestamp to one of its replicas, in a
+NEWER request. A replica replies with the number of keys for which it stores a greater timestamp.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ class NewerKeys:
         self._endpoint = Endpoint(peers, Kind.NEWER, BackedUpKeys, int, self._answer, timeout_ms=_TIMEOUT_MS)
 
     async def count(self, keys_by_node: Mapping[NodeId, BackedUpKeys]) -> int:
-        """Return how many keys have a newer version. A failed or older-version replica counts as 0."""
+        """Return how many keys have a newer version. The replies are summed, so each key must go to one node.
+
+        A replica that fails, or runs an older release, counts as 0.
+        """
         return sum(replies_in(await self._endpoint.ask_each(keys_by_node, lane=BULK)).values())
 
     def _answer(self, sender: NodeId, keys: BackedUpKeys) -> int:

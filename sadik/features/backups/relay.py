@@ -103,6 +103,7 @@ class BackupRelay:
         try:
             return await self._endpoint.call(NodeId(process), BackupRequest(step), lane=BULK)
         except InvalidRequest as error:
+            # This is the text with which `Peers` refuses an unknown kind, in all releases.
             if f"no request of kind {Kind.BACKUP}" not in str(error):
                 raise
             raise InvalidRequest(

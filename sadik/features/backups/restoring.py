@@ -2,7 +2,7 @@
 
 The operator's program calls ``begin`` once and then sends packets of version sets to one node. That node
 rehashes and routes each key, because this cluster may have other nodes, another layout, another hash function
-and other bucket properties than the one that was backed up. It sends each live replica its records in a
+and other bucket properties than the one that was backed up. It sends each replica that is up its records in a
 REPAIRS message. Merging is idempotent, so a restore may be repeated.
 
 Two kinds of records are skipped. Outdated records are those of this cluster's own backups that are so old
@@ -32,7 +32,7 @@ from sadik.features.backups.live_keys import completes_live_key, live_keys
 from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.restoring import Piece, pieces_of
-from sadik.features.conversions.strong_form import above
+from sadik.features.conversions.strong_form import without_flushed
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica, versions
@@ -71,7 +71,7 @@ class RestoreService:
 
     Args:
         me: This node.
-        view: Returns the current layout and the set of live nodes.
+        view: Returns the current layout and the nodes that are up.
         writing: ``WritePauses.writing``. It makes the pause of a conversion wait for a packet in progress,
             whose records the copy would otherwise lack, and refuses packets during that pause.
     """
@@ -85,7 +85,7 @@ class RestoreService:
         peers: Peers,
         sync: SyncService,
         throttle: Throttle,
-        exact: LeaderRequests,
+        strong: LeaderRequests,
         proofs: ProofParticipant,
         newer: NewerKeys,
         cluster_id: str,
@@ -98,7 +98,7 @@ class RestoreService:
         self._peers = peers
         self._sync = sync
         self._throttle = throttle
-        self._strong = exact
+        self._strong = strong
         self._proofs = proofs
         self._newer = newer
         self._cluster_id = cluster_id
@@ -108,8 +108,8 @@ class RestoreService:
 
         Returns:
             The result of ``merge`` for no records, plus ``warnings`` about deletes that the restore may undo.
-            ``is_first`` is true if this cluster has never had data of the backup's cluster, and so cannot
-            have deleted any of it.
+            ``is_first`` is true if this node has never seen data of the backup's cluster. The caller asks all
+            nodes, and if all say so, the cluster cannot have deleted any of that data.
         """
         warnings, engine = [], self._store.engine
         name = _RESTORED + digest.digest(cluster_id.encode(errors="replace")).hex().encode()
@@ -178,30 +178,32 @@ class RestoreService:
         mismatched, live, now_ms = 0, set[int](), self._store.clock.wall_ms()
         reasons: list[str] = []
         shares: dict[NodeId, array[int]] = {}
-        for name, numbers in buckets.items():
+        for name, indexes in buckets.items():
             bucket = self._store.buckets.get(name)
             if bucket.is_strong:
-                mismatched += len(numbers)
+                mismatched += len(indexes)
                 reasons.append(
                     f"{_format_bucket(name)} is strongly consistent here, but eventually "
                     "consistent in the backup"
                 )
                 continue
-            for node, index in (
-                self._group_by_replica(batch, np.array(numbers, np.int32), bucket) if numbers else ()
-            ):
-                shares.setdefault(node, array("i")).frombytes(index.tobytes())
-            live.update(live_keys(batch, numbers, now_ms))
+            if not indexes:
+                continue
+            for node, share in self._group_by_replica(batch, np.array(indexes, np.int32), bucket):
+                shares.setdefault(node, array("i")).frombytes(share.tobytes())
+            live.update(live_keys(batch, indexes, now_ms))
         self._throttle.count(self._store.clock.monotonic_ns() - began_ns, size)
         merges = [
-            self._merge_on_replica(node, packets.pass_sets(batch, index, EXCHANGE))
-            for node, index in shares.items()
+            self._merge_on_replica(node, packets.pass_sets(batch, share, EXCHANGE))
+            for node, share in shares.items()
         ]
         refused: dict[bytes, str] = {}
         for (node, sent), statuses in zip(shares.items(), await wait_all(merges), strict=True):
+            # MERGED and KNOWN mean success, and all higher statuses are rejections.
+            if max(statuses, default=0) <= replica.KNOWN:
+                continue
             # A node that cannot decode a packet returns one status, which applies to all its version sets.
-            for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
-                # MERGED and KNOWN mean success, and all higher statuses are rejections.
+            for i, status in zip(sent, cycle(statuses)):
                 if status > replica.KNOWN:
                     live.discard(i)
                     refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
@@ -218,10 +220,10 @@ class RestoreService:
         """Ask one replica of each key whether it has a later version. This node is preferred."""
         requests, unassigned = {}, live.copy()
         for node in sorted(shares, key=self._me.__ne__):
-            if numbers := sorted(unassigned.intersection(shares[node])):
-                unassigned.difference_update(numbers)
-                stamps = [versions.timestamp_max(batch.payload(i)) for i in numbers]
-                requests[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
+            if indexes := sorted(unassigned.intersection(shares[node])):
+                unassigned.difference_update(indexes)
+                stamps = [versions.timestamp_max(batch.payload(i)) for i in indexes]
+                requests[node] = BackedUpKeys(b"".join(map(batch.digest, indexes)), stamps)
         return await self._newer.count(requests)
 
     async def _merge_on_replica(self, node: NodeId, packet: bytes) -> bytes:
@@ -259,15 +261,15 @@ class RestoreService:
         now_ms = self._store.clock.wall_ms()
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
-        for name, numbers in buckets.items():
+        for name, indexes in buckets.items():
             if not self._store.buckets.get(name).is_strong:
-                refused += len(numbers)
+                refused += len(indexes)
                 reasons.append(
                     f"{_format_bucket(name)} is eventually consistent here, but strongly "
                     "consistent in the backup"
                 )
                 continue
-            for piece in pieces_of(_item(batch, i) for i in numbers):
+            for piece in pieces_of(_item(batch, i) for i in indexes):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
                 live += completes_live_key(piece, now_ms)
         self._throttle.count(self._store.clock.monotonic_ns() - began_ns, size)
@@ -295,9 +297,9 @@ class RestoreService:
         return batch, buckets
 
     def _group_by_replica(
-        self, batch: columns.Batch, numbers: NDArray[np.int32], bucket: Bucket
+        self, batch: columns.Batch, indexes: NDArray[np.int32], bucket: Bucket
     ) -> list[tuple[NodeId, NDArray[np.int32]]]:
-        """Return each live replica with its records. Anti-entropy later repairs the other replicas.
+        """Return each replica that is up, with its records. Anti-entropy later repairs the other replicas.
 
         Raises:
             Unavailable: No majority of some record's replicas is up.
@@ -307,9 +309,10 @@ class RestoreService:
             dict(zip(view.nodes, view.up, strict=True)),
             view.targets(bucket.properties.n, bucket.name),
         )
-        digests = np.frombuffer(batch.digests, f"V{DIGEST_BYTES}", batch.count)[numbers].tobytes()
-        partitions = np.unique(view.partitions_of(len(numbers), digests)).tolist()
-        for partition in () if up and all(view.up) else partitions:
+        digests = np.frombuffer(batch.digests, f"V{DIGEST_BYTES}", batch.count)[indexes].tobytes()
+        are_all_up = bool(up) and all(view.up)
+        at_risk = [] if are_all_up else np.unique(view.partitions_of(len(indexes), digests)).tolist()
+        for partition in at_risk:
             primaries = view.owners(partition, bucket.properties.n, bucket.name)
             if 2 * sum(up[node] for node in primaries) <= len(primaries):
                 unreachable = ", ".join(node for node in primaries if not up[node]) or "all nodes"
@@ -321,8 +324,8 @@ class RestoreService:
             [placement.primaries for placement in (targets, targets.also) if placement is not None]
         )
         return [
-            (node, numbers[positions])
-            for node, positions in pages.shares(view, replicas, len(numbers), digests)
+            (node, indexes[chosen])
+            for node, chosen in pages.shares(view, replicas, len(indexes), digests)
             if up[node]
         ]
 
@@ -338,11 +341,13 @@ def _count(buckets: ByBucket) -> int:
 def _is_flushed(stored: bytes, flushed_at: int) -> bool:
     """Whether a flush hides all values of a version set. An invalid set is left for the replicas."""
     with suppress(CorruptRecord):
-        return not (versions.is_lasting_value(stored, flushed_at) or above(stored, flushed_at))
+        # The first test is only a shortcut for a plain value above the flush timestamp.
+        return not (versions.is_lasting_value(stored, flushed_at) or without_flushed(stored, flushed_at))
     return False
 
 
 def _document(records: int, *, live: int, refused: int, reasons: list[str]) -> dict[str, Any]:
+    # The public field `keys` counts all records, including elements.
     return {"keys": records, "live": live, "hidden": 0, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
 
 

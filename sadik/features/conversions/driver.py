@@ -11,13 +11,13 @@ phase. It keeps the greater of two states, so a member cancels a conversion by s
 
 States: the phase is stored in the bucket's metadata (``Conversion``). ``service.py`` recovers from each.
 
-phase     steps                   what happens                               who may cancel
-COPYING   STAGE, COPY, CATCH_UP   members copy the keys; clients continue    an operator, or any member
-PAUSED    SEAL, FINISH            requests drain; the last changes are sent  any member
-PREPARED  PREPARE                 the copy is on all disks                   the driver
-SWITCHED                          the copy has become the bucket             no one
-FILLING                           replaces SWITCHED if no keys are copied    no one
-OVER                              the conversion has ended or was cancelled
+phase     steps                  what happens                                   who may cancel
+COPYING   STAGE, COPY, CATCH_UP  members copy the keys; clients continue        an operator, or any member
+PAUSED    SEAL, FINISH           requests drain; the last changes are sent      any member
+PREPARED  PREPARE                the copy is on all disks                       the driver
+FILLING                          without a copy: the driver changes the bucket  no one
+SWITCHED                         with a copy: the copy has become the bucket    no one
+OVER                             the conversion has ended or was cancelled
 
 Invariants:
 
@@ -26,17 +26,20 @@ Invariants:
 - No hint holds a write of the bucket when the copy is sealed, because the copy would lack that write.
 
 An empty bucket needs no copy, and neither does a removal. They go through PAUSED, PREPARED, FILLING and OVER,
-without any steps. Only these two can proceed while members are down (``late_writes.py``). A *spare* bucket
-holds the keys of a conversion that an earlier version of Sadik began.
+without any steps. Only these two can proceed while members are down. Such a member may have *late writes*,
+which no other node has, and saves them when it returns (``late_writes.py``).
+
+Older releases converted a bucket by moving its keys to a hidden *spare* bucket, and then, in FILLING, back
+into the emptied original. If an upgrade interrupts that, only the spare has all keys (``are_keys_in_spare``).
+``resume`` then runs a second conversion that copies from the spare. Clients wait throughout, and cancelling
+it leads back to FILLING.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -54,7 +57,7 @@ from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.state import absence_advice
 from sadik.node.background import WorkProgress
-from sadik.node.buckets.bucket import Conversion, ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, MissedConversions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.keyspace.messages import PauseReply
@@ -71,6 +74,15 @@ class _Outdated(Unavailable):
     """Clients have changed the bucket in a way that requires another attempt."""
 
 
+class _CopyPlan(NamedTuple):
+    """The fixed inputs of one copy. A member fails each step if its layout or flush timestamp differs."""
+
+    bucket: bytes
+    members: list[NodeId]
+    layout_mark: int
+    flushed_at: int
+
+
 _CANCELLED: Final = "an operator or another node has cancelled the conversion"
 _ATTEMPTS: Final = 5
 _CATCH_UPS_MAX: Final = 8
@@ -84,9 +96,9 @@ _HINTS_ROUNDS: Final = 40
 """How often the driver polls for undelivered hints before it gives up. It polls less while clients wait."""
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
-_OPEN_MS: Final = 10_000
-_OPEN_ROUND_TRIPS: Final = 12
-"""Enough for two elections, because the first one may fail."""
+_ELECTION_MS: Final = 10_000
+_ELECTION_ROUND_TRIPS: Final = 12
+"""The wait for the leaders of a new strongly consistent bucket. It allows for one failed election."""
 
 
 class ConversionDriver:
@@ -117,87 +129,112 @@ class ConversionDriver:
         self._strong = strong
         self._is_up, self._limits = peers.is_up, peers.limits
 
-    async def begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
-        """Run a new conversion to its end. ``target`` is the properties as JSON; empty for a removal."""
+    async def begin(self, name: bytes, target_json: bytes, changed: tuple[str, ...]) -> None:
+        """Run a new conversion to its end.
+
+        Args:
+            target_json: The new properties; empty for a removal.
+            changed: The names of the properties that the operator has set. The others keep the values that
+                they have at the switch, so a concurrent change of those is not undone.
+        """
         try:
-            conversion = await self._run_to_commit_point(name, target, named)
+            conversion = await self._run_to_commit_point(name, target_json, changed)
         except SadikError as error:
             await self.announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
             raise kind(f"{cause_of(error)}; {NOTHING_DONE}") from error
         try:
-            await self.complete(name, conversion)
+            await self._finish(name, conversion)
         except SadikError as error:
             text = f"{cause_of(error)}; requests to the bucket wait until the conversion resumes"
             raise Unavailable(f"{text} automatically", maybe_applied=True) from error
 
-    async def _run_to_commit_point(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
-        """Bring a conversion to its commit point, after which it can no longer be cancelled."""
-        copies, attempts = False, 0
+    async def _run_to_commit_point(
+        self, name: bytes, target_json: bytes, changed: tuple[str, ...]
+    ) -> Conversion:
+        """Bring a conversion to FILLING or SWITCHED, after which it can no longer be cancelled."""
+        removes = not target_json
+        needs_copy = False
+        attempts = 0
         while True:
-            absent = self.skippable_members(name, removes=not target)
+            absent = self.skippable_members(name, removes=removes)
             # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
-            replies = await self._pauses.hold(name, self.require_all_members(absent))
+            replies = await self._pauses.hold(name, self.members_or_raise(but=absent))
             if self._buckets.get(name).is_converting:
                 raise being_converted(name)
-            # A removal has no `target`, and copies nothing. Once an attempt has found keys, all later ones
-            # copy.
-            copies |= bool(target) and any(reply.has_records for reply in replies.values())
+            # Once an attempt has found keys, all later ones copy.
+            if not removes and any(reply.has_records for reply in replies.values()):
+                needs_copy = True
             try:
-                return await self._attempt(name, target, named, copies=copies, absent=absent)
+                conversion = self._new_conversion(
+                    name, target_json, changed, copies=needs_copy, absent=absent
+                )
+                return await self._attempt(name, conversion)
             except _Outdated:
-                copies, attempts = True, attempts + 1
+                needs_copy = True
+                attempts += 1
                 if attempts == _ATTEMPTS:
                     raise
 
-    async def _attempt(
+    def _new_conversion(
         self,
         name: bytes,
-        target: bytes,
-        named: tuple[str, ...],
+        target_json: bytes,
+        changed: tuple[str, ...],
         *,
         copies: bool,
         has_spare: bool = False,
         absent: tuple[NodeId, ...] = (),
     ) -> Conversion:
-        """Publish a new conversion, and run it to its commit point. A failure cancels it.
+        """Return the first state of a conversion. Raises ``Unavailable`` if a copy lacks a member.
 
         Args:
             copies: The bucket has keys, which must be copied.
             has_spare: The keys are in the bucket's spare.
-            absent: The members that are down, and are left out.
+            absent: The members that are down, and are left out unless the conversion copies.
+        """
+        bucket = self._buckets.get(name)
+        previous = bucket.conversion
+        conversion = Conversion(
+            # Gossip keeps the conversion with the greater timestamp, so this one must exceed its predecessor,
+            # even if that came from a faster clock.
+            stamp=max(self._store.timestamp_above(0), previous.stamp + 1 if previous else 0),
+            phase=ConversionPhase.PAUSED,
+            takeovers=0,
+            driver=self._me,
+            has_spare=has_spare,
+            target=target_json,
+            # `missed` lists the conversions that went ahead without some members. It is inherited, because
+            # a member may miss several, and sees only the latest state when it returns.
+            missed=previous.missed if previous else MissedConversions(),
+            named=changed,
+        )
+        if copies:
+            self.members_or_raise()
+            return replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
+        if absent:
+            # The generation rises although nothing is copied, so that replicas reject what the absent members
+            # later send under the old digests.
+            return replace(conversion, absent=absent, next_generation=bucket.generation + 1)
+        return conversion
+
+    async def _attempt(self, name: bytes, conversion: Conversion) -> Conversion:
+        """Publish a new conversion, and run it to its commit point. A failure cancels it.
+
         Raises:
             _Outdated: The caller should make another attempt, with a copy.
         """
-        bucket = self._buckets.get(name)
-        # Gossip keeps the conversion with the greater timestamp, so this one must exceed its predecessor,
-        # even if that came from a faster clock.
-        timestamp = max(
-            self._store.timestamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0
-        )
-        conversion = Conversion(
-            timestamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named
-        )
-        if bucket.conversion:
-            conversion = replace(conversion, missed=bucket.conversion.missed)
-        # The generation rises although nothing is copied, so that replicas reject what the absent members
-        # later send under the old digests.
-        if absent and not copies:
-            conversion = replace(conversion, absent=absent, next_generation=bucket.generation + 1)
-        if copies:
-            self.require_all_members()
-            conversion = replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
+        copies = conversion.phase == ConversionPhase.COPYING
         self._buckets.convert(name, conversion)
         flushed_at = source_of(self._buckets, name).flushed_at
         try:
-            return await (
-                self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
-            )
+            if copies:
+                return await self._copy_and_switch(name, conversion, flushed_at)
+            return await self._pause_empty(name, conversion)
         except SadikError as error:
             # Leave the state alone if a rival conversion has replaced this one, or it is already cancelled.
-            if (
-                known := self.conversion_of(name)
-            ).stamp != timestamp or known.phase > ConversionPhase.PREPARED:
+            known = self.conversion_of(name)
+            if known.stamp != conversion.stamp or known.phase > ConversionPhase.PREPARED:
                 raise Unavailable(_CANCELLED) from error
             self._buckets.convert(name, known.cancelled())
             if copies:
@@ -218,13 +255,13 @@ class ConversionDriver:
         if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket was written to during the conversion and is no longer empty")
         bucket, missed = self._buckets.get(name), conversion.missed
-        # Tell the absent members to keep their late writes (`late_writes.py`). A removal does not, so that
-        # they discard them.
+        # An absent member keeps its late writes only if `missed` covers all generations that it has missed.
+        # A removal does not extend it, so that they are discarded.
         if conversion.target and conversion.absent:
             missed = missed.extended(bucket.generation, bucket.flushed_at, conversion.absent)
         return self._advance(name, conversion, ConversionPhase.FILLING, missed=missed)
 
-    async def _copy(self, name: bytes, conversion: Conversion, flushed_at: int) -> Conversion:
+    async def _copy_and_switch(self, name: bytes, conversion: Conversion, flushed_at: int) -> Conversion:
         """Have all members stage a complete copy of a bucket, and switch this node to it."""
         bucket, target = self._buckets.get(name), conversion.properties
         assert target is not None
@@ -234,73 +271,83 @@ class ConversionDriver:
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("rebalancing is still in progress: check it with `sadik moves`")
         self._check_capacity(name, target, replies)
-        layout = self._members.view.layout.mark
-
-        async def ask(action: Action, timestamp: int = 0) -> list[ConvertReply]:
-            request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, timestamp))
-            timeout_ms = None if conversion.phase == ConversionPhase.COPYING else PAUSED_MS
-            outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
-            self._check_unchanged(name, conversion)
-            return list(all_replies(outcomes).values())
+        plan = _CopyPlan(name, list(replies), self._members.view.layout.mark, flushed_at)
 
         # COPYING: send all pages, and then the changes, until little is left for the pause.
-        await ask(Action.STAGE)
-        # The number of records on all replicas. It serves only for the progress report.
-        held = sum(reply.usage.data.records for reply in replies.values() if reply.usage)
-        await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
+        await self._run_step(plan, conversion, Action.STAGE)
+        replica_records = sum(reply.usage.data.records for reply in replies.values() if reply.usage)
+        records = replica_records / self._members.view.effective_n(bucket.properties.n)
+        await self._copy_pages(plan, conversion, records)
         await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
-        for _ in range(_CATCH_UPS_MAX):
-            began_ns = self._now_ns()
-            await ask(Action.CATCH_UP)
-            if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
-                break
+        await self._catch_up(plan, conversion)
 
         # PAUSED: stop the clients' requests, and send the last changes. The hold comes first, so that
         # multi-step commands can finish.
-        await self._pauses.hold(name, self.require_all_members())
+        await self._pauses.hold(name, self.members_or_raise())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
         await self._wait_for_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
         # These are two rounds, because a sender's last changes must include what the other replicas push to
         # it during SEAL.
-        await ask(Action.SEAL)
-        timestamp = max(reply.stamp for reply in await ask(Action.FINISH))
+        await self._run_step(plan, conversion, Action.SEAL)
+        finished = await self._run_step(plan, conversion, Action.FINISH)
+
+        # PREPARED. The leaders of a new strongly consistent bucket continue above all timestamps in the copy.
+        copy_timestamp_max = max(reply.stamp for reply in finished)
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
-        await ask(Action.PREPARE, timestamp)
+        await self._run_step(plan, conversion, Action.PREPARE, copy_timestamp_max)
 
         # The commit point: this node stores the new properties together with the phase SWITCHED. A strongly
         # consistent bucket has no flush timestamp, so the senders have left the flushed values out.
-        conversion, flushed_at = (
-            replace(conversion, phase=ConversionPhase.SWITCHED),
-            0 if target.consistent else flushed_at,
-        )
+        conversion = replace(conversion, phase=ConversionPhase.SWITCHED)
         self._buckets.set_properties(
             name,
             target,
             self._store.timestamp_above(0),
-            conversion.named or None,
+            _changed_properties(conversion),
             conversion=conversion,
             generation=conversion.generation,
-            flushed_at=flushed_at,
+            flushed_at=0 if target.consistent else flushed_at,
         )
         return conversion
 
-    async def _copy_pages(
-        self, name: bytes, ask: Callable[[Action], Awaitable[list[ConvertReply]]], records: float
-    ) -> None:
-        """Wait until all pages are sent and compared, and note the progress."""
-        began_ns, replies = self._now_ns(), await ask(Action.COPY)
+    async def _run_step(
+        self, plan: _CopyPlan, conversion: Conversion, action: Action, copy_timestamp_max: int = 0
+    ) -> list[ConvertReply]:
+        """Have all members execute a step. Raises if one fails, or ``conversion`` is no longer the state."""
+        step = Step(action, plan.layout_mark, plan.flushed_at, copy_timestamp_max)
+        request = ConvertRequest(plan.bucket, conversion.stamp, step)
+        timeout_ms = None if conversion.phase == ConversionPhase.COPYING else PAUSED_MS
+        outcomes = await self._participant.endpoint.ask_all(plan.members, request, timeout_ms=timeout_ms)
+        self._check_unchanged(plan.bucket, conversion)
+        return list(all_replies(outcomes).values())
+
+    async def _copy_pages(self, plan: _CopyPlan, conversion: Conversion, records: float) -> None:
+        """Wait until all pages are sent and compared. The estimate ``records`` only serves the progress."""
+        began_ns = self._now_ns()
+        replies = await self._run_step(plan, conversion, Action.COPY)
         while not all(reply.is_copied for reply in replies):
             done = sum(_SEND_WEIGHT * reply.sent + reply.checked for reply in replies)
             part = done / (_SEND_WEIGHT + 1) / max(1, records)
-            self.progress[name] = WorkProgress.of(NO_PROGRESS.name, part, self._now_ns() - began_ns)
-            replies = await ask(Action.COPY)
-        self.progress[name] = WorkProgress.of(NO_PROGRESS.name, 1, 0)
+            self.progress[plan.bucket] = WorkProgress.of(NO_PROGRESS.name, part, self._now_ns() - began_ns)
+            replies = await self._run_step(plan, conversion, Action.COPY)
+        self.progress[plan.bucket] = WorkProgress.of(NO_PROGRESS.name, 1, 0)
+
+    async def _catch_up(self, plan: _CopyPlan, conversion: Conversion) -> None:
+        """Send the changed records until a round is short, so that the pause will be short too."""
+        for _ in range(_CATCH_UPS_MAX):
+            began_ns = self._now_ns()
+            await self._run_step(plan, conversion, Action.CATCH_UP)
+            if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
+                return
 
     async def _wait_for_hints(
         self, name: bytes, conversion: Conversion, rounds: int
     ) -> dict[NodeId, PauseReply]:
-        """Poll the members until no hint holds a write that all replicas may lack; return their replies."""
+        """Poll the members until none has a hint with a value, of any bucket. Returns their replies.
+
+        Such a hint may hold a write that all replicas lack, and that the copy would then lack too.
+        """
         for _ in range(rounds):
             replies = await self._propose_phase(name, conversion)
             if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
@@ -312,13 +359,9 @@ class ConversionDriver:
         self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]
     ) -> None:
         """Raise ``LimitReached`` unless the copy fits."""
-        view, usages = (
-            self._members.view,
-            {node: reply.usage for node, reply in replies.items() if reply.usage},
-        )
-        if shortages := bucket_shortages(
-            view, usages, self._buckets.get(name).properties, target, is_copy=True
-        ):
+        usages = {node: reply.usage for node, reply in replies.items() if reply.usage}
+        current = self._buckets.get(name).properties
+        if shortages := bucket_shortages(self._members.view, usages, current, target, is_copy=True):
             raise LimitReached(f"cannot copy the bucket: {shortages[0]}")
 
     async def cancel_orphan(self, name: bytes, conversion: Conversion) -> None:
@@ -335,54 +378,68 @@ class ConversionDriver:
             if self.conversion_of(name) == conversion:
                 self._buckets.convert(name, conversion.cancelled())
 
-    async def complete(self, name: bytes, conversion: Conversion) -> None:
-        """Complete or abort a conversion that only its driver can end, even after a restart or takeover."""
+    async def resume(self, name: bytes, conversion: Conversion) -> None:
+        """End a conversion that this node drives, after a failure, a restart or a takeover.
+
+        - PREPARED: cancel it.
+        - FILLING with the keys in the spare: copy them back, in a new conversion.
+        - Otherwise FILLING, or SWITCHED: finish it.
+        """
         if conversion.phase == ConversionPhase.PREPARED:
-            # This fails if a member has seen a switch that this node has lost, which prevents the abort.
+            # This fails if a member has seen a switch that this node has lost, which prevents the
+            # cancellation.
             await self._propose_phase(name, conversion)
             self._buckets.convert(name, conversion.cancelled())
             await self.announce(name)
             return
         if conversion.are_keys_in_spare:
             await self._propose_phase(name, conversion)
-            conversion = await self._attempt(
+            second = self._new_conversion(
                 name, conversion.target, conversion.named, copies=True, has_spare=True
             )
-        elif conversion.phase == ConversionPhase.FILLING:
+            conversion = await self._attempt(name, second)
+        await self._finish(name, conversion)
+
+    async def _finish(self, name: bytes, conversion: Conversion) -> None:
+        """Take a conversion from FILLING or SWITCHED to OVER, and wait until the bucket serves requests."""
+        if conversion.phase == ConversionPhase.FILLING:
             await self._change_empty(name, conversion)
-        await self.end(name, conversion)
+        await self.announce_outcome(name, conversion)
         if self._buckets.get(name).is_strong:
-            open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
-            await self._strong.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
+            election_ms = _ELECTION_MS + self._limits.extra_ms(_ELECTION_ROUND_TRIPS)
+            await self._strong.wait_until_open(name, RequestOptions(timeout_ms=election_ms))
 
     async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
-        buckets, timestamp = self._buckets, partial(self._store.timestamp_above, 0)
         generation = conversion.next_generation if conversion.absent else None
         if (target := conversion.properties) is not None:
             # A strongly consistent bucket has no flush timestamp. The registry resets it on a change of
             # consistency, but not if the generation changes too.
             flushed_at = 0 if conversion.absent and target.consistent else None
-            buckets.set_properties(
+            self._buckets.set_properties(
                 name,
                 target,
-                timestamp(),
-                conversion.named or None,
+                self._store.timestamp_above(0),
+                _changed_properties(conversion),
                 generation=generation,
                 flushed_at=flushed_at,
             )
         else:
-            if buckets.get(name).is_strong:
-                # All replicas must drop their records before any replica starts afresh.
-                buckets.set_properties(
-                    name, replace(buckets.get(name).properties, consistent=False), timestamp()
-                )
-            if any(reply.has_records for reply in (await self._propose_phase(name, conversion)).values()):
-                await self._flusher.flush_paused(name)
-            buckets.remove(name, timestamp(), generation=generation)
+            await self._empty_for_removal(name, conversion)
+            self._buckets.remove(name, self._store.timestamp_above(0), generation=generation)
         await self._propose_phase(name, conversion)
 
-    async def end(self, name: bytes, conversion: Conversion) -> None:
+    async def _empty_for_removal(self, name: bytes, conversion: Conversion) -> None:
+        bucket = self._buckets.get(name)
+        if bucket.is_strong:
+            # All replicas must drop their records before any replica starts afresh.
+            eventual = replace(bucket.properties, consistent=False)
+            self._buckets.set_properties(name, eventual, self._store.timestamp_above(0))
+        replies = await self._propose_phase(name, conversion)
+        if any(reply.has_records for reply in replies.values()):
+            await self._flusher.flush_paused(name)
+
+    async def announce_outcome(self, name: bytes, conversion: Conversion) -> None:
         """Announce the switch, if there is one, and then the phase OVER, which resumes all requests."""
         if conversion.is_switching:
             # A member that misses the switch is sealed and runs no commands, so the others can continue.
@@ -411,21 +468,18 @@ class ConversionDriver:
         if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
             return ()
         # `node_of` counts the processes of a multi-process node once.
-        down, targets = len({*map(node_of, absent)}), members.view.targets(bucket.properties.n, name)
-        # A majority of the nodes, and of each partition's primaries, must be up.
-        if (
-            2 * down >= len({*map(node_of, members.present())})
-            or 2 * targets.live_primaries.min() <= targets.n
-        ):
+        down_count = len({node_of(member) for member in absent})
+        node_count = len({node_of(member) for member in members.present()})
+        targets = members.view.targets(bucket.properties.n, name)
+        has_node_majority = 2 * down_count < node_count
+        has_majority_in_each_partition = 2 * targets.live_primaries.min() > targets.n
+        if not (has_node_majority and has_majority_in_each_partition):
             return ()
         # W absent nodes could hold acknowledged writes of a bucket that looks empty.
-        return (
-            absent
-            if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).acknowledged_min
-            else ()
-        )
+        may_hide_writes = down_count >= quorum_sizes_of(bucket.properties, None, targets.n).acknowledged_min
+        return absent if removes or not may_hide_writes else ()
 
-    def require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
+    def members_or_raise(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
         """Return all members except ``but``, as any may have clients. ``Unavailable`` if one is down."""
         members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
@@ -451,7 +505,7 @@ class ConversionDriver:
 
     async def _propose_phase(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
-        replies = await self._pauses.sync_metadata(name, self.require_all_members(conversion.absent))
+        replies = await self._pauses.sync_metadata(name, self.members_or_raise(but=conversion.absent))
         self._check_unchanged(name, conversion)
         return replies
 
@@ -464,3 +518,8 @@ class ConversionDriver:
             await self._pauses.sync_metadata(name, nodes)
         except Unavailable as error:
             log.info("cannot announce the conversion phase to all nodes; relying on gossip: %s", error)
+
+
+def _changed_properties(conversion: Conversion) -> tuple[str, ...] | None:
+    """Return the names of the properties to set. An older release names none, and sets all (None)."""
+    return conversion.named or None

@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from sadik.features.conversions.strong_form import above
+from sadik.features.conversions.strong_form import without_flushed
 from sadik.ids import NodeId
 from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX, Bucket
 from sadik.node.buckets.properties import BucketProperties
@@ -59,11 +59,14 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
         if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):
             continue
         # The bucket cannot merge the records if it is strongly consistent, or has been so in between, which
-        # raises `life`. The separate bucket has no flush timestamp, so `above` strips the flushed values.
+        # raises `life`. The separate bucket has no flush timestamp, so `without_flushed` strips the flushed
+        # values.
         if after.properties.consistent or after.life != before.life:
             target = _late_bucket(core, after)
             items = [
-                (digest, name, kept) for digest, name, stored in items if (kept := above(stored, flushed_at))
+                (digest, name, kept)
+                for digest, name, stored in items
+                if (kept := without_flushed(stored, flushed_at))
             ]
         _add_hints(core, target, items)
         count += len(items)
@@ -83,19 +86,26 @@ def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> 
     # Skip the scan if the flush hides everything. The two values bound the timestamps that this node has
     # written since its start, and before it.
     is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest_before_start())
-    for space in () if is_flushed else (bucket.space, bucket.space | ELEMENTS):
-        after = b""
-        while page := core.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):
-            after = page[-1].digest
-            yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
-    for hinted in core.hints.sets_with_prefix(bucket.prefix) if with_hints else ():
-        # Skip hints with the digests of another generation, such as those that `_add_hints` has just stored.
-        yield [item for item in hinted if item[0] == digest_in(bucket, item[1])]
+    if not is_flushed:
+        for space in (bucket.space, bucket.space | ELEMENTS):
+            cursor = b""
+            while page := core.engine.scan(cursor, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):
+                cursor = page[-1].digest
+                # An unreadable record has no value. It cannot be saved, and must not hold up the switch.
+                yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
+    if with_hints:
+        for hinted in core.hints.sets_with_prefix(bucket.prefix):
+            # Skip hints with the digests of another generation, such as those that `_add_hints` has just
+            # stored.
+            yield [
+                (digest, name, stored) for digest, name, stored in hinted if digest == digest_in(bucket, name)
+            ]
 
 
 def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
     """Return the bucket for this node's late writes. It has the same N, so the data stays in its sites."""
-    # The name is unique, because the removal of an earlier bucket would hide these records.
+    # The name must be new, because the removal of an earlier bucket would hide these records. The actor makes
+    # it so, as `save_late_writes` draws another one after each bucket.
     late = core.buckets.for_merge(b"%b%b.%x" % (LATE_PREFIX, bucket.name[:_NAME_BYTES_MAX], core.store.actor))
     # A new bucket has `stamp` 0, which stands for the default properties. 1 is the lowest timestamp of a
     # change, so the later pages leave the bucket as it is.

@@ -1,7 +1,10 @@
 """The payloads of CONVERT calls. ``driver.py`` describes the protocol.
 
 The driver sends each member a ``Step``. While they copy, the members send each other ``Records``, ``Check``
-and ``Fetch`` (``sender.py``). The *source* is the bucket as it is, and the *staged copy* is its new form.
+and ``Fetch`` (``sender.py``). The *source* is the bucket as it is, and the *staged copy* is its new form. A
+partition's *sender* is its first replica, which sends the partition's records to the copy.
+
+The names of the fields of ``ConvertRequest`` and ``ConvertReply`` are those of ``docs/inside/protocol.md``.
 """
 
 from __future__ import annotations
@@ -14,7 +17,10 @@ from sadik.storage.engine import DIGEST_BYTES
 
 
 class Action(IntEnum):
-    """A step that the driver asks of each member. The next step begins when all members have answered."""
+    """A step of a conversion. The driver asks all members, and takes the next step when all have answered.
+
+    STAGE to CATCH_UP run in the phase COPYING, SEAL and FINISH in PAUSED, and PREPARE in PREPARED.
+    """
 
     STAGE = 0
     """Allocate a storage space for the copy, and track every record that changes from now on."""
@@ -29,7 +35,7 @@ class Action(IntEnum):
     PREPARE = 5
     """Make the copy durable, and keep it until the driver has decided."""
     CANCEL = 6
-    """Cancel the conversion. The operator's node sends this step to the driver."""
+    """Cancel the conversion. Unlike the other steps, this one goes from the operator's node to the driver."""
 
 
 class Step(Packed, frozen=True, tag=0):
@@ -94,26 +100,26 @@ class Fetch(Packed, frozen=True, tag=3):
             raise ValueError(f"invalid range bound: expected a digest of {DIGEST_BYTES} bytes")
 
 
-Order = Step | Records | Check | Fetch
+ConvertMessage = Step | Records | Check | Fetch
 
 
 class ConvertRequest(Packed, frozen=True):
-    """A request that belongs to the conversion identified by the timestamp ``stamp``."""
+    """A request of a conversion. ``stamp`` identifies the conversion, and ``order`` is the message itself."""
 
     bucket: BucketName
     stamp: Unsigned
-    order: Order
+    order: ConvertMessage
 
 
 class ConvertReply(Packed, frozen=True, omit_defaults=True):
-    """The reply to any order.
+    """The reply to any message.
 
     Attributes:
         sent, checked: The records that the member has sent in pages, and those that it has compared.
         is_copied: The member has sent and compared all of its pages.
         stamp: The greatest timestamp that the member knows of in the copy.
         packet, last: For ``Fetch``, the encoded records of a page, and its last digest if more follow.
-        differing: For ``Check``, the number of the first record that differs.
+        differing: For ``Check``, the index of the first record that differs.
     """
 
     sent: Unsigned = 0

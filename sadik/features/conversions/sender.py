@@ -1,11 +1,26 @@
 """Streams a bucket's records to its staged copy while clients write. ``participant.py`` drives it.
 
-The first replica of a partition is its *sender*. It sends its records in pages to the new replicas of their
-keys, followed by each record that is written or removed meanwhile. Messages on a link stay in order, so all
-new replicas end up with exactly the sender's records. A second pass verifies the pages against their copies.
+Each node runs one ``CopySender`` per conversion, which has a role in each partition of the bucket:
 
-A replica of an eventually consistent bucket may lack writes. So the sender also merges each page of another
-replica that differs from its own, and the other replicas push it the records that change there.
+role            the node is            it sends
+sender          the first replica      to the keys' new replicas: all records in pages (``_send_page``), and
+                                       each record that is written or removed (``_send_items``). A second pass
+                                       verifies the pages (``_check_page``)
+other replica   another replica        to the sender: its own page if that differs (``page_for``), and each
+                                       record that changes here (``_push_to_sender``)
+former replica  no replica any longer  to the sender: all its leftover records, as changes (``_note_page``)
+
+The last two roles exist because a replica of an eventually consistent bucket may lack writes. The sender
+merges what they send into its own records, and so tracks the result as a change.
+
+Invariant: a new replica gets the states of a record in the order in which the sender has read them. It
+overwrites its record without merging, so it ends up with exactly the sender's state. The order holds because:
+
+- there is no ``await`` between reading a record and ``_Window.add``;
+- tasks start in the order of their creation, across both windows, and send before their first ``await``;
+- all these calls use one link, which is FIFO, and the receiver handles each before the next.
+
+Otherwise a page with an old value could arrive after the change that replaces it, and undo that write.
 """
 
 from __future__ import annotations
@@ -21,7 +36,7 @@ from numpy.typing import NDArray
 
 from sadik.comms.peers import Peers
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.conversions.messages import Check, ConvertReply, Fetch, Order, Records
+from sadik.features.conversions.messages import Check, ConvertMessage, ConvertReply, Fetch, Records
 from sadik.features.conversions.strong_form import in_strong_form, page_in_strong_form
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, replica
@@ -29,7 +44,7 @@ from sadik.members.view import View
 from sadik.node.background import read_cached
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.data import pages
-from sadik.node.data.items import EXCHANGE, Item, key_bytes
+from sadik.node.data.items import EXCHANGE, Item, key_of
 from sadik.node.data.store import Store
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.pushes import push
@@ -39,22 +54,29 @@ from sadik.storage.engine import DIGEST_BYTES, PackedScan
 PAGE_KEYS: Final = 2048
 PAGE_BYTES: Final = 1 << 19
 SHARE_MIN: Final = 0.25
-"""The minimum share of time for pages. Writes cost more until they are done, so throttling saves little."""
+"""The minimum fraction of time for pages. Each write costs more during a copy, so throttling saves little."""
 _CALLS_MAX: Final = 32
 _BYTES_MAX: Final = 4 << 20
 """The sender waits while more calls than ``_CALLS_MAX``, or more bytes than this, have no reply."""
 _GATHER_S: Final = 0.02
 """Changed records accumulate for this long, so that a hot key is sent once."""
 _QUOTED_KEY_BYTES: Final = 100
+_REASON: Final = EXCHANGE
+"""A packet's header must name a reason for sending it. The receivers in a conversion ignore it."""
 
 Ranges = list[tuple[bytes, bytes]]
 """Ranges of digests, each as the digest before it and its last digest."""
 
 
 class _Window:
-    """A window of calls in flight. They start in the order in which they were added."""
+    """A window of calls in flight. They start in the order in which they were added.
 
-    def __init__(self) -> None:
+    Args:
+        is_paced: No client waits for these calls, so the receiver may delay its replies to slow them down.
+    """
+
+    def __init__(self, *, is_paced: bool) -> None:
+        self.is_paced = is_paced
         self._calls: deque[tuple[asyncio.Task[object], int]] = deque()
 
     def add(self, call: Coroutine[Any, Any, object], size: int = 0) -> None:
@@ -64,7 +86,8 @@ class _Window:
         """Wait until at most ``calls_max`` calls and ``_BYTES_MAX`` bytes are left. Raises a call's error."""
         calls = self._calls
         while len(calls) > calls_max or sum([size for _, size in calls]) > _BYTES_MAX:
-            await calls[0][0]
+            oldest, _ = calls[0]
+            await oldest
             calls.popleft()
 
     def cancel(self) -> None:
@@ -94,17 +117,22 @@ class CopySender:
         store: Store,
         peers: Peers,
         throttle: Throttle,
-        call: Callable[[NodeId, Order], Awaitable[ConvertReply]],
+        call: Callable[[NodeId, ConvertMessage], Awaitable[ConvertReply]],
     ) -> None:
         self._source, self._target = source, target
         self._view, self._store, self._peers, self._throttle, self._call = view, store, peers, throttle, call
-        # By partition, the node numbers of the primaries before and after the conversion.
-        self._old, self._new = (view.targets(bucket.properties.n).primaries for bucket in (source, target))
+        # By partition, the node numbers of the primaries before and after the conversion. The driver requires
+        # a settled layout, so there is no second set of replicas, and no change of N in progress.
+        self._old_replicas = view.targets(source.properties.n).primaries
+        self._new_replicas = view.targets(target.properties.n).primaries
+        # The partitions that may have records. `together` puts all keys into one.
         self._source_partitions = (
-            [source.properties.partition or 0] if source.properties.together else range(len(self._old))
+            [source.properties.partition or 0]
+            if source.properties.together
+            else range(len(self._old_replicas))
         )
         self.partitions = [
-            partition for partition in self._source_partitions if self._old[partition, 0] == view.me
+            partition for partition in self._source_partitions if self._old_replicas[partition, 0] == view.me
         ]
         self.sent = self.checked = self.timestamp_max = 0
         self._loses_siblings = target.is_strong and not source.is_strong
@@ -114,7 +142,8 @@ class CopySender:
         # By digest, the names of the changed records that are not sent yet. The store adds each write and
         # removal to this very dict (`changes.track`), so it must never be replaced.
         self._changed: dict[bytes, bytes] = {}
-        self._page_calls, self._change_calls = _Window(), _Window()
+        self._page_calls = _Window(is_paced=True)
+        self._change_calls = _Window(is_paced=False)
         # Only one `_send_changes` may run, because it takes entries out of `_changed` across awaits.
         self._sending = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
@@ -173,15 +202,15 @@ class CopySender:
         The hashes can match only if one page covers the ranges. So this page may be four times as large as
         the sender's, which allows for more garbage on this replica.
         """
-        page = self._read(fetch.ranges, 4)
+        page = self._read(fetch.ranges, scale=4)
         is_known = not page.last and _hash_of(page) == fetch.known
-        return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
+        return ConvertReply(packet=b"" if is_known else packets.join_sets([page], _REASON), last=page.last)
 
     async def _copy_pages(self) -> None:
         """Send all pages of this node's partitions, and then verify them in a second pass."""
         if not self._source.is_strong:
             # A former replica may have the only copy of a write, until its cleanup has handed that over.
-            is_foreign = (self._old != self._view.me).all(axis=1)
+            is_foreign = (self._old_replicas != self._view.me).all(axis=1)
             await self._walk(
                 [partition for partition in self._source_partitions if is_foreign[partition]], self._note_page
             )
@@ -189,7 +218,7 @@ class CopySender:
         # from the replicas of the first one.
         groups: dict[frozenset[int], list[int]] = {}
         for partition in self.partitions:
-            groups.setdefault(frozenset(self._old[partition].tolist()), []).append(partition)
+            groups.setdefault(frozenset(self._old_replicas[partition].tolist()), []).append(partition)
         for partitions in groups.values():
             await self._walk(partitions, self._send_page)
         await self._walk(self.partitions, self._check_page)
@@ -200,13 +229,14 @@ class CopySender:
         ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
         now_ns = self._store.clock.monotonic_ns
         while ranges:
+            # No other task runs between the read and `take`, as the module's invariant requires.
             began_ns, page = await read_cached(self._store.cold_reads, partial(self._timed_read, ranges))
             covered, ranges = _split(ranges, page.last)
             size = take(page, covered)
             self._throttle.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
             await self._throttle.rest()
             await self._page_calls.wait(_CALLS_MAX)
-            # Clients change records faster than they are sent, so the pages wait for that backlog.
+            # If clients change records faster than they are sent, the pages wait for that backlog.
             if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
                 await self.catch_up()
 
@@ -228,14 +258,16 @@ class CopySender:
 
     def _note_page(self, page: PackedScan, ranges: Ranges) -> int:
         """Mark a former replica's records as changed, so that they are pushed to their senders."""
-        self._changed.update([item[:2] for item in pages.items_of(page)])
+        self._changed.update({record_digest: name for record_digest, name, _ in pages.items_of(page)})
         return pages.size_of(page)
 
     def _send_page(self, page: PackedScan, ranges: Ranges) -> int:
         """Send a page to the new replicas, and fetch what the other old replicas have in its ranges."""
         if not self._source.is_strong:
             fetch = Fetch(ranges, _hash_of(page))
-            for number in self._old[self._view.partition_of(ranges[0][1]), 1:].tolist():
+            # All partitions of a page have the same replicas. This node is the first of them.
+            _, last_digest = ranges[0]
+            for number in self._old_replicas[self._view.partition_of(last_digest), 1:].tolist():
                 self._page_calls.add(self._merge_from(self._view.nodes[number], fetch))
         self.sent += page.taken
         self._send(self._converted(page), self._page_calls)
@@ -245,21 +277,29 @@ class CopySender:
         """Merge another replica's records of some ranges. The new ones are tracked as changed records."""
         while fetch.ranges:
             reply = await self._call(node, fetch)
-            if reply.last and reply.last <= fetch.ranges[0][0]:
+            after, _ = fetch.ranges[0]
+            if reply.last and reply.last <= after:
                 raise ProtocolError("invalid page of records in a conversion: the cursor did not advance")
             if reply.packet:
-                batch = packets.decode_sets([reply.packet])[0]
+                batch, _, _, _ = packets.decode_sets([reply.packet])
                 self._store.merge(batch)
                 # A status above KNOWN is a rejection. The copy would lack that record.
                 if max(batch.status[: batch.count]) > replica.KNOWN:
                     raise Unavailable(f"node {self._peers.node} rejected a record from node {node}")
-            fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
+            _, remaining = _split(fetch.ranges, reply.last)
+            fetch = Fetch(remaining, known=b"")
 
     def _check_page(self, page: PackedScan, ranges: Ranges) -> int:
         """Have the new replicas verify a page, except for the records whose changes are still unsent."""
         self.checked += page.taken
         if self._changed and not self._changed.keys().isdisjoint(pages.split_digests(page.digests)):
-            page = pages.page_of([item for item in pages.items_of(page) if item[0] not in self._changed])
+            page = pages.page_of(
+                [
+                    (record_digest, name, stored)
+                    for record_digest, name, stored in pages.items_of(page)
+                    if record_digest not in self._changed
+                ]
+            )
         page = self._converted(page)
         fingerprints = np.frombuffer(pages.fingerprints_of(page), np.uint64)
         for node, index in self._by_new_replica(page):
@@ -269,8 +309,9 @@ class CopySender:
 
     async def _check(self, node: NodeId, check: Check, page: PackedScan, index: NDArray[np.int32]) -> None:
         if (differing := (await self._call(node, check)).differing) is not None:
-            name = pages.items_of(page)[index[differing % len(index)]][1]
-            key = name[len(self._target.prefix) + 2 : key_bytes(name)][:_QUOTED_KEY_BYTES]
+            # The modulo keeps an invalid reply within the list. The copy fails either way.
+            _, name, _ = pages.items_of(page)[index[differing % len(index)]]
+            key = key_of(name)[:_QUOTED_KEY_BYTES]
             raise Unavailable(f"the copy of key {repr(key)[1:]} differs from its source on node {node}")
 
     # Changed records.
@@ -284,46 +325,60 @@ class CopySender:
 
     async def _send_changes(self) -> None:
         """Send each record that has changed so far, in the state that it has when it is read for sending."""
-        digests, at = list(self._changed), 0
-        while at < len(digests):
-            version_sets = self._store.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
-            page_digests, at = digests[at : at + len(version_sets)], at + len(version_sets)
-            senders = self._old[
-                self._view.partitions_of(len(page_digests), b"".join(page_digests)), 0
-            ].tolist()
-            shares: dict[int, list[Item]] = {number: [] for number in senders}
-            for number, record_digest, stored in zip(senders, page_digests, version_sets, strict=True):
-                if stored is None:
-                    raise self._unreadable()
-                shares[number].append((record_digest, self._changed.pop(record_digest), stored))
-            if own := shares.pop(self._view.me, None):
+        digests = list(self._changed)
+        done = 0
+        while done < len(digests):
+            by_sender = self._take_changes(digests[done : done + PAGE_KEYS])
+            done += sum(map(len, by_sender.values()))
+            if own := by_sender.pop(self._view.me, None):
                 self._send_items(own)
             # The sender of a strongly consistent partition gets all writes from its leader, so the other
             # replicas push nothing.
-            for number, items in () if self._source.is_strong else shares.items():
-                size = sum([len(stored) for _, _, stored in items])
-                self._change_calls.add(self._push_to_sender(self._view.nodes[number], items), size)
+            if not self._source.is_strong:
+                for number, items in by_sender.items():
+                    size = sum([len(stored) for _, _, stored in items])
+                    self._change_calls.add(self._push_to_sender(self._view.nodes[number], items), size)
             await self._change_calls.wait(_CALLS_MAX)
+
+    def _take_changes(self, digests: list[bytes]) -> dict[int, list[Item]]:
+        """Read and untrack up to a page of changed records. Returns them by their sender's node number."""
+        version_sets = self._store.sets(digests, PAGE_BYTES)
+        digests = digests[: len(version_sets)]
+        partitions = self._view.partitions_of(len(digests), b"".join(digests))
+        senders = self._old_replicas[partitions, 0].tolist()
+        by_sender: dict[int, list[Item]] = {}
+        for number, record_digest, stored in zip(senders, digests, version_sets, strict=True):
+            if stored is None:
+                raise self._unreadable()
+            name = self._changed.pop(record_digest)
+            by_sender.setdefault(number, []).append((record_digest, name, stored))
+        return by_sender
 
     async def _push_to_sender(self, sender: NodeId, items: list[Item]) -> None:
         """Have a partition's sender merge records that have changed on this replica."""
         # Leave out removals, which have an empty version set. They are this replica's own garbage collection,
         # and only those of the sender reach the copy. A client's delete is a tombstone, and is pushed.
-        items = [item for item in items if item[2]]
+        items, _ = _stored_and_removed(items)
         if items and any(await push(self._peers, sender, items, "conversion")):
             raise Unavailable(f"node {sender} rejected a record from node {self._peers.node}")
 
     def _send_items(self, items: list[Item]) -> None:
         """Send changed records to the new replicas. An empty version set becomes a removal."""
         if self._loses_siblings:
-            flushed_at = self._source.flushed_at
+            flushed_at, now_ms = self._source.flushed_at, self._now_ms
             items = [
-                (*item[:2], in_strong_form(item, flushed_at, self._now_ms, self._resolve)) for item in items
+                (
+                    record_digest,
+                    name,
+                    in_strong_form((record_digest, name, stored), flushed_at, now_ms, self._resolve),
+                )
+                for record_digest, name, stored in items
             ]
-        self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
-        gone = self._placed(pages.page_of([item for item in items if not item[2]]))
-        for node, index in self._by_new_replica(gone):
-            self._change_calls.add(self._save(node, Records(b"", _digests_at(gone, index))))
+        written, removed = _stored_and_removed(items)
+        self._send(self._placed(pages.page_of(written)), self._change_calls)
+        removals = self._placed(pages.page_of(removed))
+        for node, index in self._by_new_replica(removals):
+            self._change_calls.add(self._save(node, Records(b"", removed=_digests_at(removals, index))))
 
     # Sending to the new replicas.
 
@@ -337,24 +392,31 @@ class CopySender:
         """Give the records of a page their names and digests in the staged copy."""
         old, new = self._source.prefix, self._target.prefix
         if old != new:
-            # The source is a spare bucket.
+            # The source is a *spare*: a bucket of another name, in which an older release has left the keys.
             page = pages.page_of(
-                [(record[0], new + record[1][len(old) :], record[2]) for record in pages.items_of(page)]
+                [
+                    (record_digest, new + name[len(old) :], stored)
+                    for record_digest, name, stored in pages.items_of(page)
+                ]
             )
         return pages.placed_in(self._target, page)
 
     def _by_new_replica(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
         """Yield each new replica with the indexes of its records in a converted page."""
-        return pages.shares(self._view, self._new, page.taken, page.digests)
+        return pages.shares(self._view, self._new_replicas, page.taken, page.digests)
 
     def _send(self, page: PackedScan, window: _Window) -> None:
-        whole, batch = packets.join_sets([page], EXCHANGE), None
+        """Send each new replica its records of a converted page."""
+        whole = packets.join_sets([page], _REASON)
+        # The packet is decoded only if some replica gets a part of it.
+        batch = None
         for node, index in self._by_new_replica(page):
             packet = whole
             if len(index) < page.taken:
-                batch = packets.decode_sets([whole])[0] if batch is None else batch
-                packet = packets.pass_sets(batch, index.tobytes(), EXCHANGE)
-            window.add(self._save(node, Records(packet, is_paced=window is self._page_calls)), len(packet))
+                if batch is None:
+                    batch, _, _, _ = packets.decode_sets([whole])
+                packet = packets.pass_sets(batch, index.tobytes(), _REASON)
+            window.add(self._save(node, Records(packet, is_paced=window.is_paced)), len(packet))
 
     async def _save(self, node: NodeId, records: Records) -> None:
         reply = await self._call(node, records)
@@ -367,6 +429,12 @@ def _split(ranges: Ranges, last: bytes) -> tuple[Ranges, Ranges]:
         return ranges, []
     before = [(after, min(end, last)) for after, end in ranges if after < last]
     return before, [(max(after, last), end) for after, end in ranges if end > last]
+
+
+def _stored_and_removed(items: list[Item]) -> tuple[list[Item], list[Item]]:
+    """Separate the records with a version set from those that are removed, whose version set is empty."""
+    kept = [(record_digest, name, stored) for record_digest, name, stored in items if stored]
+    return kept, [(record_digest, name, stored) for record_digest, name, stored in items if not stored]
 
 
 def _hash_of(page: PackedScan) -> bytes:

@@ -6,16 +6,24 @@ of a conversion. ``driver.py`` describes the protocol and its phases. A node run
 The phase is part of the bucket's metadata, so it survives restarts. Once per second, each node examines the
 unfinished conversions for which it has no task (``_resume``):
 
-phase              this node is the driver  the driver is down  the driver has left the cluster
-COPYING, PAUSED    cancel                   cancel              cancel
-PREPARED           cancel                   wait                the member with the lowest name takes over
-FILLING            finish                   wait                the member with the lowest name takes over
-SWITCHED           finish                   finish              finish
+phase            this node is the driver  the driver is down   the driver has left the cluster
+COPYING, PAUSED  cancel                   cancel (see below)   cancel (see below)
+PREPARED         cancel                   wait                 the member with the lowest name takes over
+FILLING          finish                   wait                 the member with the lowest name takes over
+SWITCHED         finish                   finish               finish
+OVER             remove a leftover spare  nothing              nothing
+
+A member cancels at once only if the driver cannot have switched without it. One that has joined since the
+copy began asks the others first, and one that the conversion has left out as absent never cancels.
 
 As in any two-phase commit, a member in PREPARED must wait, because the driver may already have switched. A
 driver that finds itself in PREPARED may cancel, once all members confirm that they have seen no switch. In
 FILLING only the driver applies the new properties. In SWITCHED they are already part of the metadata, which
 any member can announce.
+
+A *spare* is a hidden bucket in which older releases kept the keys during a conversion. If an upgrade has
+interrupted one, the driver copies the keys back from the spare (``driver.py``). Writes then wait even in
+COPYING.
 """
 
 from __future__ import annotations
@@ -37,9 +45,10 @@ from sadik.features.conversions.driver import NO_PROGRESS, PAUSED_MS, Conversion
 from sadik.features.conversions.messages import Action, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant
 from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.node.background import WorkProgress
-from sadik.node.buckets.bucket import ConversionPhase, spare_of
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -57,19 +66,19 @@ class ConversionProgress(NamedTuple):
 
     Attributes:
         work: The progress of the copy and its comparison.
-        waits: The reason why a paused conversion cannot continue, or empty.
+        blocked_reason: The reason why a paused conversion cannot continue, or empty.
     """
 
     bucket: bytes
     work: WorkProgress = NO_PROGRESS
-    waits: str = ""
+    blocked_reason: str = ""
 
 
 class Conversions(Feature):
     """Drives conversions, and resumes or cancels them after a failure.
 
     Attributes:
-        waits: By bucket, the reason why a conversion that this node drives cannot continue.
+        blocked_reasons: By bucket, the reason why a conversion that this node drives cannot continue.
     """
 
     def __init__(
@@ -82,7 +91,7 @@ class Conversions(Feature):
         strong: LeaderRequests,
         peers: Peers,
     ) -> None:
-        self.waits: dict[bytes, str] = {}
+        self.blocked_reasons: dict[bytes, str] = {}
         self._me = peers.node
         self._members = members
         self._buckets = store.buckets
@@ -108,7 +117,9 @@ class Conversions(Feature):
     def progress(self) -> list[ConversionProgress]:
         """The conversions that this node drives."""
         return [
-            ConversionProgress(name, self._driver.progress.get(name, NO_PROGRESS), self.waits.get(name, ""))
+            ConversionProgress(
+                name, self._driver.progress.get(name, NO_PROGRESS), self.blocked_reasons.get(name, "")
+            )
             for name in self._buckets.converting
             if self._driver.conversion_of(name).driver == self._me
         ]
@@ -118,15 +129,15 @@ class Conversions(Feature):
         if self._buckets.get(name).is_converting:
             raise being_converted(name)
         try:
-            self._driver.require_all_members(self._driver.skippable_members(name, removes=removes))
+            self._driver.members_or_raise(but=self._driver.skippable_members(name, removes=removes))
         except Unavailable as error:
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
-    async def run(self, name: bytes, target: BucketProperties | None, named: tuple[str, ...] = ()) -> None:
+    async def run(self, name: bytes, target: BucketProperties | None, changed: tuple[str, ...] = ()) -> None:
         """Convert a bucket to ``target``, or remove it if None. Cancelling the caller does not stop it.
 
         Args:
-            named: The names of the properties that the operator has set. The others keep their values.
+            changed: The names of the properties that the operator has set. The others keep their values.
         Raises:
             InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
             Unavailable: A node has failed. The error says whether the conversion will continue later.
@@ -138,8 +149,9 @@ class Conversions(Feature):
         self.check(name, removes=target is None)
         self._buckets.check_bucket_limit(name)
         encoded = b"" if target is None else msgspec.json.encode(target)
-        task = self._spawn(name, self._driver.begin(name, encoded, named))
+        task = self._spawn(name, self._driver.begin(name, encoded, changed))
         await asyncio.wait([task])
+        # `yield_to_driver` has cancelled it, unless this node is stopping. The outcome is unknown either way.
         if task.cancelled():
             raise Unavailable("the bucket was changed concurrently by another node", maybe_applied=True)
         task.result()
@@ -162,8 +174,8 @@ class Conversions(Feature):
     def _cancel_here(self, name: bytes) -> None:
         """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
-        # COPYING stops writes only if the keys are in a spare bucket, from which they must be copied back.
-        if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
+        # Keys that are in the spare must be copied back, so that copy cannot be cancelled either.
+        if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.are_keys_in_spare:
             raise InvalidRequest("cannot cancel the conversion: the copy phase has already finished")
         self._buckets.convert(name, conversion.cancelled())
 
@@ -176,7 +188,7 @@ class Conversions(Feature):
 
     async def remove_unused(self, spare: bytes) -> None:
         """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
-        self._driver.require_all_members()
+        self._driver.members_or_raise()
         # This raises if a conversion has paused the bucket that the spare belongs to, and so may still need
         # its keys.
         with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
@@ -198,40 +210,55 @@ class Conversions(Feature):
                 try:
                     self._resume(name)
                 except StorageError as error:
-                    self.waits[name] = str(error)
+                    self.blocked_reasons[name] = str(error)
 
     def _resume(self, name: bytes) -> None:
         """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
-        conversion, spare = self._driver.conversion_of(name), self._buckets.get(spare_of(name))
-        is_own, members = conversion.driver == self._me, self._members.present()
+        conversion = self._driver.conversion_of(name)
+        is_driver = conversion.driver == self._me
         if conversion.phase == ConversionPhase.OVER:
-            self.waits.pop(name, None)
-            if is_own and spare.stored and not spare.is_removed:
+            self.blocked_reasons.pop(name, None)
+            spare = self._buckets.get(spare_of(name))
+            if is_driver and spare.stored and not spare.is_removed:
                 self._spawn(name, self._driver.remove_spare(spare.name))
             else:
                 del self._unfinished[name]
         elif conversion.phase <= ConversionPhase.PAUSED:
-            # Cancelling is safe if the driver needs this node to confirm a later phase before it switches.
-            # That is so without a copy (`generation` is 0), or if this node has staged a part of it. A node
-            # that has joined since is not asked, so the driver may have switched without it, and it must ask
-            # the others first. A member in `absent` is not asked either, and never cancels.
-            has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
-            is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
-            if is_own or (is_orphaned and has_vote):
+            if is_driver:
                 self._buckets.convert(name, conversion.cancelled())
-            elif is_orphaned:
-                self._spawn(name, self._driver.cancel_orphan(name, conversion))
-        elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
-            self._spawn(name, self._driver.end(name, conversion))
-        elif is_own:
-            self._spawn(name, self._driver.complete(name, conversion))
-        elif conversion.driver not in members and self._me == min(
-            members - {*conversion.absent} or members, default=None
-        ):
-            # Prefer a member that has taken part. The higher `takeovers` makes the new driver win in gossip.
+            elif not self._is_up(conversion.driver):
+                self._cancel_without_driver(name, conversion)
+        elif is_driver:
+            self._spawn(name, self._driver.resume(name, conversion))
+        # `is_switching` is SWITCHED with a staged copy. An older release's SWITCHED needs a driver.
+        elif conversion.is_switching and not self._is_up(conversion.driver):
+            self._spawn(name, self._driver.announce_outcome(name, conversion))
+        elif conversion.driver not in self._members.present() and self._successor(conversion) == self._me:
+            # The higher `takeovers` makes the new driver win in gossip.
             self._buckets.convert(
                 name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
             )
+
+    def _cancel_without_driver(self, name: bytes, conversion: Conversion) -> None:
+        """Cancel a conversion in COPYING or PAUSED whose driver is down, unless the driver may have switched.
+
+        That is ruled out if the driver needs this node to confirm a later phase first.
+        """
+        if self._me in conversion.absent:
+            return
+        # Without a copy, the driver asks all members. With one, it asks only those that have staged it.
+        has_copy = conversion.generation != 0
+        driver_needs_this_node = not has_copy or self._buckets.get(name).has_staged(conversion.stamp)
+        if driver_needs_this_node:
+            self._buckets.convert(name, conversion.cancelled())
+        else:
+            self._spawn(name, self._driver.cancel_orphan(name, conversion))
+
+    def _successor(self, conversion: Conversion) -> NodeId | None:
+        """Return the member that replaces a driver which has left. It prefers one that has taken part."""
+        members = self._members.present()
+        participants = members - set(conversion.absent)
+        return min(participants or members, default=None)
 
     def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
@@ -247,8 +274,8 @@ class Conversions(Feature):
         if not isinstance(error, SadikError):
             log.error("conversion of bucket %r failed", name, exc_info=error)
         reason = cause_of(error)
-        if self._buckets.get(name).is_converting and reason != self.waits.get(name):
-            self.waits[name] = reason
+        if self._buckets.get(name).is_converting and reason != self.blocked_reasons.get(name):
+            self.blocked_reasons[name] = reason
             log.warning("the conversion of bucket %s is blocked: %s", repr(name)[1:], reason)
 
     async def yield_to_driver(self, name: bytes) -> None:

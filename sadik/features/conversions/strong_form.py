@@ -2,7 +2,8 @@
 
 ``sender.py`` applies this during a conversion. A strongly consistent bucket has neither a flush timestamp nor
 siblings, so flushed values are dropped and siblings are resolved. A key keeps the value that GET returns, or
-else the newest value that has survived a concurrent delete.
+else the newest value that has survived a concurrent delete. Only the elements of collections keep their
+siblings, which no client sees.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import numpy as np
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import hyperloglog, typed, versions
-from sadik.node.data import field_heads, pages
+from sadik.node.data import amounts, field_heads, pages
 from sadik.node.data.items import Item, key_bytes
 from sadik.storage.engine import PackedScan
 
@@ -34,9 +35,11 @@ def page_in_strong_form(page: PackedScan, flushed_at: int, now_ms: int, resolve:
     if not flushed_at and are_single.all():
         return page
     items = pages.items_of(page)
-    for number in range(page.taken) if flushed_at else np.flatnonzero(~are_single).tolist():
-        items[number] = *items[number][:2], in_strong_form(items[number], flushed_at, now_ms, resolve)
-    return pages.page_of([item for item in items if item[2]], page.last)
+    rewritten = range(page.taken) if flushed_at else np.flatnonzero(~are_single).tolist()
+    for number in rewritten:
+        digest, name, _ = items[number]
+        items[number] = digest, name, in_strong_form(items[number], flushed_at, now_ms, resolve)
+    return pages.page_of([(digest, name, stored) for digest, name, stored in items if stored], page.last)
 
 
 def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -> bytes:
@@ -45,17 +48,15 @@ def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -
     # The usual case is one plain value that is neither flushed nor expiring.
     if not stored or versions.is_lasting_value(stored, flushed_at):
         return stored
-    stored = above(stored, flushed_at)
+    stored = without_flushed(stored, flushed_at)
     entries, values = versions.decode(stored)
     # Collection heads and counter totals are CRDT state, and all stay. Of the other values one is kept.
     untyped = [value for value in values if value.kind not in (typed.HEAD, typed.TOTAL)]
     if len(untyped) < 2 or key_bytes(name) < len(name):
         # No client sees the siblings of an element, and its next write replaces them.
         return stored
-    kept, living = (
-        max(untyped, key=lambda value: (value.stamp, value.actor)),
-        versions.siblings(stored, 0, now_ms),
-    )
+    kept = max(untyped, key=lambda value: (value.stamp, value.actor))
+    living = versions.siblings(stored, 0, now_ms)
     # `living` has the siblings that are neither deleted nor expired, newest first. If the key has a head or a
     # total, the newest value stays even if it is a tombstone, because it hides the counters and collections
     # that began before it.
@@ -79,7 +80,7 @@ def _resolved_payload(payloads: list[bytes], resolve: Resolve) -> bytes:
     return payloads[0] if (resolved := resolve(payloads)) is None else resolved
 
 
-def above(stored: bytes, flushed_at: int) -> bytes:
+def without_flushed(stored: bytes, flushed_at: int) -> bytes:
     """Keep the values of a version set that began after ``flushed_at``; ``b""`` if there are none."""
     if versions.timestamp_max(stored) <= flushed_at:
         return b""
@@ -94,11 +95,11 @@ def _first_timestamp(value: versions.Value) -> int:
     """The timestamp at which a value began. Counter totals and collection heads hold it in the payload.
 
     A flush hides a series of increments or a collection that began before it, even if it was written again
-    later. A total's payload begins with the start of its series. A head's has the clear timestamp first, and
-    then the creation timestamp (``kernels/reference/typed.py``).
+    later. A head's payload has the clear timestamp first, and then the creation timestamp
+    (``kernels/reference/typed.py``).
     """
     if (of_field := field_heads.began_at(value)) is not None:
         return of_field
     if value.kind == typed.TOTAL:
-        return int.from_bytes(value.payload[:8], "little")
+        return amounts.series_start(value)
     return int.from_bytes(value.payload[8:16], "little") if value.kind == typed.HEAD else value.stamp

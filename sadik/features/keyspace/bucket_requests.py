@@ -89,9 +89,11 @@ class BucketRequests:
         hashed_key = HashedKey.of(bucket_state, key)
         targets = view.targets(bucket_state.properties.n, bucket)
         partition = view.partition_of(hashed_key.digest)
-        copies = bucket_state.properties.n
-        roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
-        for node in view.owners(partition, copies, bucket):
+        # `targets.n` is the effective N, which is lower than the configured one in a small cluster.
+        configured_n = bucket_state.properties.n
+        roles = dict.fromkeys(view.preference(partition, targets.n, configured_n), "primary")
+        # During rebalancing, the other owners are the replicas of the next layout.
+        for node in view.owners(partition, configured_n, bucket):
             roles.setdefault(node, "next")
         if (strong_bucket := self._strong.get(bucket)) is not None:
             # The preferred leader comes first.
@@ -106,7 +108,7 @@ class BucketRequests:
                 if placement
             ]
             fallbacks = [view.nodes[number] for number in chain(*reachable) if number != NO_NODE]
-            for node in (*view.preference(partition, targets.n + 2, copies), *fallbacks):
+            for node in (*view.preference(partition, targets.n + 2, configured_n), *fallbacks):
                 roles.setdefault(node, "fallback")
         quorum_sizes = quorum_sizes_of(bucket_state.properties, RequestOptions(), targets.n)
         request = ExplainRequest(bucket, key)

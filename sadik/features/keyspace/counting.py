@@ -89,10 +89,11 @@ class KeyCounter:
         # behind on new keys.
         if full_totals := [keys for number, keys in totals.items() if partition_counts[number] == used.sum()]:
             return max(full_totals)
+        # Any node that replies can list its keys, even if its total is of no use.
         if (lost := used & (targets.primaries_among([live[node] for node in replies]) == 0)).any():
             raise Unavailable(f"no replica of partition {lost.argmax()} can be reached; nothing was read")
         # Bring all partitions to the highest weight by adding the listed counts of the others, and divide.
-        usable = [number for number in totals if not self._has_other_keys(view, targets, number)]
+        usable = [number for number in totals if not self._is_total_unreliable(view, targets, number)]
         weights = targets.primaries_among(usable)
         weight, total = max(1, int(weights[used].max())), sum(totals[number] for number in usable)
         for lower in range(weight):
@@ -101,8 +102,8 @@ class KeyCounter:
         # Callers take 0 for an empty bucket, so a key that only one replica has must not be rounded away.
         return max(round(total / weight), min(total, 1))
 
-    def _has_other_keys(self, view: View, targets: Targets, number: int) -> bool:
-        """Return True if a node's total may include partitions that it is fetching or has handed over."""
+    def _is_total_unreliable(self, view: View, targets: Targets, number: int) -> bool:
+        """Return True if rebalancing may have left a node with extra partitions, or with incomplete ones."""
         # After a rebalancing, a node reports `is_whole` once it has all its partitions and no others. During
         # one, `also` has the second set of replicas, whose extra partitions it may hold in part.
         if view.layout.is_settled:

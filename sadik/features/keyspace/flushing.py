@@ -116,23 +116,23 @@ class BucketFlusher:
                     await self.flush_paused(name)
             return
         self._count += 1
-        release = TruncateRequest(name, holder=f"{self._me} {self._count}")
+        holder = f"{self._me} {self._count}"
+        hold, release = TruncateRequest.hold(name, holder), TruncateRequest.release(name, holder)
         held: Collection[NodeId] = ()
         try:
             for attempts_left in reversed(range(_HOLD_ATTEMPTS)):
                 began_ns = self._store.clock.monotonic_ns()
-                outcomes = await self._ask([self._me, *self._members.linked()], replace(release, holds=True))
+                outcomes = await self._ask([self._me, *self._members.linked()], hold)
                 held = replies_in(outcomes)
-                if (
-                    attempts_left
-                    and (failed := outcomes.keys() - {*held})
-                    and failed <= self._members.absent()
-                ):
+                failed = outcomes.keys() - {*held}
+                if attempts_left and failed and failed <= self._members.absent():
                     # These nodes have disconnected meanwhile, so the next attempt leaves them out.
                     continue
                 all_replies(outcomes, _no_answer)
                 # After a slow reply, the first holds might expire before the flush timestamp arrives. So
-                # repeat the round in that case.
+                # repeat the round in that case. After the last attempt the flush goes ahead: the invariant
+                # does not depend on the holds, which only keep concurrent writes from building on flushed
+                # data.
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
                     break
             self.check_quorum(name)
@@ -144,7 +144,7 @@ class BucketFlusher:
         except SadikError:
             # Release without waiting for replies, so that the client does not wait twice for a node that
             # hangs.
-            self._pauses.release_here(name, release.holder)
+            self._pauses.release_here(name, holder)
             for node in sorted({*held} - {self._me}):
                 self._endpoint.begin(node, release, lambda outcome: None)
             raise
@@ -157,10 +157,10 @@ class BucketFlusher:
         """
         store, others = self._store, self._members.linked()
         asked_ns = store.clock.monotonic_ns()
-        replies = all_replies(await self._ask(others, TruncateRequest(name)), _no_answer)
+        replies = all_replies(await self._ask(others, TruncateRequest.query(name)), _no_answer)
         local_reply = TruncateReply(await self._highest_timestamp(name), store.hybrid.limit())
         # Timestamps from a clock that was too far ahead must not advance this node's clock. They are left out
-        # here, and raise the flush timestamp further down.
+        # here, and raise the flush timestamp further down. An older release reports the limit 0, for none.
         reported = [(reply.stamp, reply.limit or TIMESTAMP_MAX) for reply in (local_reply, *replies.values())]
         flushed_at = store.timestamp_above(
             max((timestamp for timestamp, limit in reported if timestamp <= limit), default=0)
@@ -178,7 +178,7 @@ class BucketFlusher:
         if others:
             # Include the nodes that have connected since the query.
             await self._send_flush_timestamp(
-                sorted({*others, *self._members.linked()}), TruncateRequest(name, flushed_at)
+                sorted({*others, *self._members.linked()}), TruncateRequest.apply(name, flushed_at)
             )
         else:
             store.ticket_last = self._buckets.truncate(name, flushed_at)

@@ -36,7 +36,7 @@ class ExplainRequest(Packed, array_like=True, frozen=True):
 class ExplainReply(Packed, array_like=True, frozen=True):
     """A node's record of a key.
 
-    ``state`` is stored, absent, error or hinted. The other fields are those of ``ReplicaView``.
+    The fields are those of ``ReplicaView``, which calls ``size`` ``bytes``.
     """
 
     state: str
@@ -50,9 +50,7 @@ class ExplainReply(Packed, array_like=True, frozen=True):
 class TruncateRequest(Packed, array_like=True, frozen=True):
     """One round of a flush (``flushing.py``).
 
-    With a ``stamp``, the node stores it as the flush timestamp, which hides all values up to it. With a
-    ``holder``, the node pauses or resumes its clients' writes. With neither, it reports its highest
-    timestamp.
+    The round follows from the fields that are set, so use the four constructors.
 
     Attributes:
         unused: Empty. It keeps the positions of the later fields.
@@ -68,6 +66,26 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
     holds: bool = False
     relay_to: NodeId | None = None
 
+    @classmethod
+    def hold(cls, bucket: bytes, holder: str) -> TruncateRequest:
+        """Pause the writes of the node's clients."""
+        return cls(bucket, holder=holder, holds=True)
+
+    @classmethod
+    def query(cls, bucket: bytes) -> TruncateRequest:
+        """Report the highest timestamp that the node may have in the bucket."""
+        return cls(bucket)
+
+    @classmethod
+    def apply(cls, bucket: bytes, flushed_at: int) -> TruncateRequest:
+        """Store a flush timestamp, which hides all values up to it."""
+        return cls(bucket, stamp=flushed_at)
+
+    @classmethod
+    def release(cls, bucket: bytes, holder: str) -> TruncateRequest:
+        """Resume the writes that ``hold`` has paused."""
+        return cls(bucket, holder=holder, holds=False)
+
 
 class TruncateReply(Packed, array_like=True, frozen=True):
     """The reply to one round of a flush.
@@ -75,7 +93,7 @@ class TruncateReply(Packed, array_like=True, frozen=True):
     Attributes:
         stamp: The highest timestamp that the node may hold in the bucket, or the flush timestamp that it has
             applied.
-        limit: The highest timestamp that the node's clock would accept now; 0 if the node does not report it.
+        limit: The highest timestamp that the node's clock would accept now; 0 from an older release.
         linked: The nodes that the node is connected to.
     """
 
@@ -99,12 +117,12 @@ class ReplicaView(NamedTuple):
     """
     up: bool
     state: str
-    """``stored``, ``absent`` or ``error``."""
+    """``stored``, ``absent``, ``hinted`` or ``error``."""
     entries: list[tuple[int, int]]
     siblings: int
     bytes: int
     holds: str = ""
-    """``string``, ``counter``, ``set``, ``hash`` or ``zset``; empty where there is no value."""
+    """The data type, such as ``string``, ``counter`` or ``zset``; empty where there is no value."""
     exact: ReplicaState | None = None
     """None in an eventually consistent bucket, and if the replica does not answer."""
 

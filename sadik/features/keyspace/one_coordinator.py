@@ -48,7 +48,7 @@ class OneCoordinator:
         return not bucket.stops_writes and self._now_ns() >= self._unable_until_ns
 
     def switch(self, name: bytes) -> None:
-        """Set ``updates=one``, unless the bucket's ``updates`` property has been set meanwhile.
+        """Set ``updates=one``, unless the bucket is no longer undecided, or a conversion stops its writes.
 
         Raises:
             LimitReached: The bucket does not exist, and no more buckets can be created.
@@ -56,7 +56,8 @@ class OneCoordinator:
         try:
             bucket = self._buckets.for_write(name)
             if bucket.is_undecided and not bucket.stops_writes:
-                # The change gets the lowest possible timestamp, so that it never undoes an operator's change.
+                # Without a `timestamp` the change gets the lowest possible one, so it never undoes an
+                # operator's.
                 properties = msgspec.structs.replace(bucket.properties, updates="one")
                 self._buckets.set_properties(name, properties, named=["updates"])
                 log.info(

@@ -3,7 +3,7 @@
 A draw lists the few keys that follow a random position in digest order, and chooses one of them. Hash tags,
 slots and ``together`` crowd keys into narrow ranges that share a digest prefix, and a draw over all positions
 would find only the first keys of such a range. So a further draw is made within the range of the key that was
-found.
+found. A *position* is the leading ``POSITION_BITS`` bits of a digest, as in the cursor of SCAN.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class KeySampler:
         keys = await self._following(bucket, 0, 0)
         for bits in self._shared_bits(bucket):
             if len(keys) < _CHOICES:
-                # These are all keys of the range.
+                # These are all keys of the range, or all that can be reached.
                 break
             key = self._choose(keys)
             prefix = position_of(digest_in_bucket(bucket, key)) >> (POSITION_BITS - bits)
@@ -53,7 +53,7 @@ class KeySampler:
         return self._choose(keys) if keys else None
 
     def _shared_bits(self, bucket: Bucket) -> list[int]:
-        """Return the lengths in bits of the prefixes that many digests may share, in ascending order."""
+        """Return the bit lengths of the prefixes that many digests may share: partition, then tag."""
         properties, bits = bucket.properties, self._view().partition_bits
         if properties.together or properties.slots:
             return [bits]
@@ -67,9 +67,11 @@ class KeySampler:
         size = 1 << (POSITION_BITS - bits)
         low, partition_bits = prefix * size, self._view().partition_bits
         start = low + random_uint64(self._entropy) % size
-        partitions = (
-            np.arange(1 << partition_bits) == low >> (POSITION_BITS - partition_bits) if bits else None
-        )
+        # A mask of the one partition that has the prefix; None for all partitions.
+        partitions = None
+        if bits:
+            partition = low >> (POSITION_BITS - partition_bits)
+            partitions = np.arange(1 << partition_bits) == partition
         keys: list[bytes] = []
         try:
             for cursor, stop in ((start, low + size), (low, start)):

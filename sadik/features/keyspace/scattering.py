@@ -27,13 +27,13 @@ def at_risk(buckets: BucketRegistry) -> list[Bucket]:
 
 
 def is_scattered(bucket: Bucket, layout: Layout) -> bool:
-    """Return True if no node coordinates all keys of a bucket in a layout."""
-    # A strongly consistent bucket has a leader per partition. Otherwise each node holds all keys only if the
-    # effective N, the second result of `order_by`, is the number of nodes. In the step COPYING, the new
-    # layout is the second one (`then`).
-    return bucket.is_strong or order_by(layout, bucket.properties.n, then=layout.step == COPYING)[1] < len(
-        layout.names
-    )
+    """Return True if no node both holds and coordinates all keys of a bucket from ``at_risk`` in a layout."""
+    if bucket.is_strong:
+        # It has a leader per partition.
+        return True
+    # In the step COPYING, the new layout is the second one (`then`).
+    _, effective_n = order_by(layout, bucket.properties.n, then=layout.step == COPYING)
+    return effective_n < len(layout.names)
 
 
 def not_yet_scattered(buckets: BucketRegistry, layout: Layout) -> list[Bucket]:

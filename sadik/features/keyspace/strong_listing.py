@@ -58,8 +58,10 @@ class StrongLister(BucketLister):
             node: number for number, node in enumerate(view.nodes)
         }
         routes = self._strong[bucket].routes()
-        # Any other route is a term of this node. The modulo turns -1 (not in the layout) into ``NO_NODE``.
-        return np.array([node_numbers.get(route, view.me % (NO_NODE + 1)) for route in routes], np.uint16)
+        # Any other route is a term of this node, or a node that the view lacks. `_list_local` serves both,
+        # unless this node is not in the layout.
+        here = view.me if view.me >= 0 else NO_NODE
+        return np.array([node_numbers.get(route, here) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
@@ -69,6 +71,7 @@ class StrongLister(BucketLister):
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
         # The partitions by the node to ask; None stands for those that this node leads.
         by_node: dict[NodeId | None, list[int]] = {}
+        # An ordered set, so that the terms are confirmed in a deterministic order.
         terms: dict[Term, None] = {}
         for partition in unpack(request.partitions, 2) or range(
             first, hard_state.partition_of(request.stop) + 1
@@ -88,7 +91,9 @@ class StrongLister(BucketLister):
         for node, partitions in by_node.items():
             part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
             keys, end, gaps = await (super()._list_local(part) if node is None else self._ask(node, part))
-            # A salvaged partition has no better copy, so its unreadable records are accepted as lost.
+            # A salvaged partition has no better copy, so its unreadable records are accepted as lost. `gaps`
+            # does not say which partition has them, so all that this node leads must be salvaged. Another
+            # leader applies this rule itself, and reports no gaps.
             if gaps and not (gaps == ListingGaps.DAMAGED and all(term.is_salvaged for term in terms)):
                 raise Unavailable(
                     "the leader of a strongly consistent partition cannot read a record; nothing was read"

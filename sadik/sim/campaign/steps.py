@@ -24,7 +24,7 @@ from sadik.features.caches.messages import (
     PreparePurge,
     Purge,
 )
-from sadik.features.conversions.messages import Action, ConvertRequest, Order, Step
+from sadik.features.conversions.messages import Action, ConvertMessage, ConvertRequest, Step
 from sadik.ids import NodeId, node_of
 from sadik.node.barrier import Probe
 from sadik.node.purging.messages import ProofRequest, ProofStep
@@ -66,7 +66,7 @@ STEPS: Final = (
     *dict.fromkeys(_BY_KIND.values()),
     *_named("takeover", ("demote", "demoted", "return")),
     *_named("conversion", (action.name for action in Action if action is not Action.CANCEL)),
-    *_named("conversion", (order.__name__ for order in get_args(Order) if order is not Step)),
+    *_named("conversion", (order.__name__ for order in get_args(ConvertMessage) if order is not Step)),
     *_named("eviction", _EVICTION_STEPS.values()),
     *_named("proof", (step.name for step in ProofStep)),
     "barrier probe",

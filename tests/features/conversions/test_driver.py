@@ -182,7 +182,7 @@ async def test_a_failure_or_a_veto_before_the_switch_leaves_the_bucket_unchanged
     with pytest.raises(Unavailable, match=f"{text}; nothing was done"):
         await members.convert()
     assert {*members.events[members.events.index(event) + 1 :]} == {"over"}
-    assert (members.bucket.generation, members.driver.waits, caplog.messages) == (0, {}, [])
+    assert (members.bucket.generation, members.driver.blocked_reasons, caplog.messages) == (0, {}, [])
 
 
 @pytest.mark.parametrize(("event", "skipped"), [("hold", 0), ("COPY", 0), ("hold", 1)])
@@ -221,12 +221,12 @@ async def test_a_decided_conversion_is_retried_every_second_and_logs_its_reason_
     assert raised.value.maybe_applied
     await members.tick()
     await members.tick(999)
-    assert [progress.waits for progress in members.driver.progress()] == ["n2 does not answer"]
+    assert [progress.blocked_reason for progress in members.driver.progress()] == ["n2 does not answer"]
     assert len(caplog.messages) == 1
     await members.tick(1)
     assert members.phase == "over"
     await members.tick()
-    assert members.driver.waits == {}
+    assert members.driver.blocked_reasons == {}
 
 
 @in_virtual_time
