@@ -29,18 +29,18 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
     def start(self: BatchCoordinator, **parts: Any) -> None:
         BatchCoordinator.__init__(self, **parts)
         unanswered: Any = self.quorums.unanswered
-        give_up = unanswered.give_up
+        fail_forward = unanswered.fail_forward
 
         def repeat(asked: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
             if not sent or self.view.alone:
-                give_up(asked, reason, sent=sent)
+                fail_forward(asked, reason, sent=sent)
                 return
             part = self._sub_batch(asked.pending, asked.index)
             part.deadline_ns = self.deadline_ns()
             asked.pending.outstanding -= 1
             self.run(part, quorum.CLIENT)
 
-        unanswered.give_up = repeat
+        unanswered.fail_forward = repeat
 
     with overridden(assembly, "BatchCoordinator", __init__=start):
         yield

@@ -26,8 +26,9 @@ class Protocol(NamedTuple):
 PROTOCOLS = {
     "witness": Protocol(
         "node/quorums/site_quorums.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
-        "read_quorum,comparison_quorum node/coordinator/routing.py::_serving_by "
-        "node/coordinator/routing_inputs.py::ranks "
+        "read_quorum,comparison_quorum node/coordinator/routing.py::_serving_by,_sites_of,_write_quorums,"
+        "_relayed_partitions,_read_quorums "
+        "node/coordinator/routing_inputs.py::site_ranks "
         "node/takeover/scopes.py::SiteScope",
         "node/quorums/test_witnesses.py node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
         "slow_links/test_witness_choice.py slow_links/test_failback.py",

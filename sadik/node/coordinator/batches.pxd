@@ -15,6 +15,15 @@ cdef int64_t _TIMEOUT_MS_MAX
 cdef object _CLIENT, _PEER, _ASKED
 
 
+@cython.final
+cdef class QuorumPlan:
+    cdef readonly object properties, table
+    cdef readonly int r, w, pr, pw, next_w, next_pw
+
+    @cython.locals(r=int, w=int, pr=int, pw=int)
+    cdef int route(self, PendingBatch pending, Py_ssize_t first, Py_ssize_t stop, table, source) except -1
+
+
 cdef class BatchCoordinator:
     cdef readonly QuorumTracker quorums
     cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, takeover_tag, protocol
@@ -25,7 +34,7 @@ cdef class BatchCoordinator:
     cdef Py_ssize_t _bytes_max
     cdef bint _has_replicas
     cdef public bint has_others, has_sites
-    cdef tuple _last_plan
+    cdef QuorumPlan _last_plan
     cdef public int64_t awake_until_ns
     cdef readonly Peers _peers
     cdef readonly TouchedKeys touched
@@ -40,9 +49,16 @@ cdef class BatchCoordinator:
     cpdef run(self, PendingBatch pending, source)
     @cython.locals(batch=Batch)
     cdef bint _admit(self, PendingBatch pending, source) except -1
-    @cython.locals(route_flags=int, routed=int, last_plan=tuple, span=BatchSpan)
+    @cython.locals(route_flags=int, has_contexts=bint, span=BatchSpan)
     cpdef route(self, PendingBatch pending, source)
-    cdef _plan_of(self, bucket, options)
+    @cython.locals(plan=QuorumPlan, route_flags=int, puts_prefer_replica=bint, has_preferences=bint)
+    cdef int _route_span(self, PendingBatch pending, BatchSpan span, source, bint has_contexts) except -1
+    @cython.locals(route_flags=int)
+    cdef int _route_by_preference(
+        self, PendingBatch pending, BatchSpan span, QuorumPlan plan, bint puts_prefer_replica
+    ) except -1
+    @cython.locals(plan=QuorumPlan)
+    cdef QuorumPlan _plan_of(self, bucket, options)
     cdef _apply(self, PendingBatch pending, source)
     cdef _fail_writes(self, PendingBatch pending, source, error)
     cpdef send(self, PendingBatch pending, ticket)
@@ -54,4 +70,4 @@ cdef class BatchCoordinator:
 
 
 @cython.locals(i=Py_ssize_t)
-cdef _indices_where(Batch batch, unsigned char coordination)
+cdef _indices_where(Batch batch, unsigned char place)

@@ -7,15 +7,32 @@ node. A *span* is a range of operations on one bucket. A *ticket* identifies an 
 fsync can be awaited. The status AGAIN returns an operation to its caller, which retries it in a command
 handler (the *slow path*).
 
-- *Route*: one of the key's primaries coordinates each operation. If that is another node, the operation is
-  forwarded to it, except for ``direct_reads.py``. An operation that cannot reach its quorum with the live
-  nodes is rejected immediately. The column ``Batch.routing`` records who coordinates each operation.
+- *Route*: one of the key's primaries coordinates each operation. An operation that cannot reach its quorum
+  with the live nodes is rejected immediately.
 - *Apply*: the local replica executes its operations before anything is sent.
-- *Ask*: ``quorum_tracker.py``, which describes the quorum protocol, sends each node its share, counts the
+- *Send*: ``quorum_tracker.py``, which describes the quorum protocol, sends each node its share, counts the
   replies, and answers the clients.
 
-The values of ``Batch.routing``, which ``has_place`` looks for, are HERE, OTHER (forward it), END (its status
-is final), ASKING (read the key from a quorum first) and FALLBACK.
+Routing gives each operation a *place*, in the column ``Batch.routing``:
+
+| place | the operation |
+|---|---|
+| HERE | is coordinated by this node, as one of its replicas |
+| HERE_BLIND | is a read that this node coordinates without a copy of its own (``reads/direct_reads.py``) |
+| OTHER | is forwarded to its coordinator |
+| ASKING | is coordinated here, but only after a quorum read of its key |
+| FALLBACK | is coordinated here, because no primary is reachable |
+| END | is not run, or not any further: its status is final |
+
+Routing also depends on the *source* of the batch:
+
+| source | the batch |
+|---|---|
+| CLIENT | may be forwarded |
+| PEER | must not be forwarded, for example because it was forwarded already |
+| ASKED | has ASKING operations whose keys were just read from a quorum |
+| AS_FALLBACK | has the FALLBACK operations of another batch |
+| READER | has reads that this node coordinates, whichever nodes store the keys |
 
 Some operations run in a *sub-batch*, and their results are copied back into the original batch:
 
@@ -61,20 +78,17 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
-from sadik.node.data.batch_store import AFTER_QUORUM_READ, BEFORE_QUORUM_READ, NO_QUORUM_READ
+from sadik.node.data.batch_store import AFTER_QUORUM_READ, BEFORE_QUORUM_READ, NO_QUORUM_READ, BatchSpan
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection_policy import ReplicaSelection
-from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.repair.hints.store import HintStore
 from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import ReadBatch
 from sadik.storage.service import SyncService
-
-QuorumPlan = tuple[quorum.Table, int, int, int, int, int, int]
-"""A bucket's routing table, its R, W, PR and PW, and the W and PW of its replicas after a rebalancing."""
 
 TICK_MS: Final = 50
 """The interval at which a coordinator checks for timeouts, and retries misrouted operations."""
@@ -93,6 +107,29 @@ _REFUSED: Final = quorum.NO_QUORUM | quorum.MISROUTED
 _HAS_FALLBACKS: Final = quorum.HAS_FALLBACKS
 _CROSS_SITE: Final = quorum.CROSS_SITE
 _HAS_UPDATES: Final = quorum.HAS_UPDATES
+
+
+class QuorumPlan:
+    """A bucket's routing table and quorum sizes, and the properties from which they were computed.
+
+    Attributes:
+        next_w, next_pw: During rebalancing, the second quorum that a write needs, among the next replicas.
+    """
+
+    def __init__(
+        self, properties: BucketProperties, table: quorum.Table, sizes: QuorumSizes, next_sizes: QuorumSizes
+    ) -> None:
+        self.properties = properties
+        self.table = table
+        self.r, self.w, self.pr, self.pw = sizes
+        self.next_w, self.next_pw = next_sizes.w, next_sizes.pw
+
+    def route(self, pending: PendingBatch, first: int, stop: int, table: quorum.Table, source: int) -> int:
+        """Call ``Tally.route`` with these quorum sizes, for the operations ``first`` <= i < ``stop``."""
+        r, w, pr, pw = self.r, self.w, self.pr, self.pw
+        return pending.tally.route(
+            first, stop, table, r, w, pr, pw, source, pending.are_updates, self.next_w, self.next_pw
+        )
 
 
 class BatchCoordinator:
@@ -156,7 +193,7 @@ class BatchCoordinator:
             sync=sync,
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
-            run_protocol=lambda pending, index: self.protocol.run(pending, index, self.view),
+            run_strong=lambda pending, index: self.protocol.run(pending, index, self.view),
             differences=DivergentReads(
                 store, peers, instruments, self.run, lambda item: fallback.merge(item, self.view), read_repair
             ),
@@ -215,9 +252,10 @@ class BatchCoordinator:
         # those, or they would hide it (``data/fence.py``).
         self._store.backdating.note_unreachable(self.view.up.count(False))
         self._has_replicas = len(self.view.nodes) > 1
-        self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
-        # A one-entry cache: the properties of the most recently routed bucket, and its table and quorums.
-        self._last_plan: tuple[BucketProperties, QuorumPlan] | None = None
+        self.has_others = not self.is_alone
+        self.has_sites = len(self.view.site_names) > 1
+        # A one-entry cache, for the most recently routed bucket (``_plan_of``).
+        self._last_plan: QuorumPlan | None = None
         self.quorums.on_routes(routes)
 
     def oldest_view(self) -> int:
@@ -251,7 +289,7 @@ class BatchCoordinator:
         self._retry_misrouted(now_ns)
         self.quorums.on_tick(now_ns)
 
-    # Route, apply, ask.
+    # Route, apply, send.
 
     def submit(
         self,
@@ -295,11 +333,12 @@ class BatchCoordinator:
         return pending.is_cross_site
 
     def run(self, pending: PendingBatch, source: int) -> None:
-        """Route, apply and send a batch.
+        """Route, apply and send a batch, whose ``source`` is CLIENT, PEER or ASKED.
 
-        Args:
-            source: ``quorum.CLIENT``; ``quorum.PEER`` if it must not be forwarded again; or ``quorum.ASKED``
-                for updates whose keys were just read from a quorum.
+        ``send`` may answer some runs at once, but none with an ASKING or FALLBACK operation. Those stay
+        undecided until their sub-batch has finished, so the caller's ``done`` has not seen them yet. If the
+        batch waits for nothing else, it is never listed as in flight: its sub-batches are, and their
+        callbacks refer to it. ``PendingBatch`` has the rules for ``outstanding``.
         """
         # Buffer outgoing messages until ``flush``, so that those for one node share a frame.
         self._peers.hold()
@@ -377,54 +416,13 @@ class BatchCoordinator:
         Returns:
             The union of the flags of ``Tally.route``, such as ``quorum.NO_QUORUM``.
         """
-        options, route_flags, selector = pending.options, 0, self.quorums.selector
+        options, route_flags = pending.options, 0
         has_contexts = pending.batch.has_contexts()
         for span in pending.batch.spans:
             if span.bucket.is_strong:
                 self.protocol.route(pending, span, source, self.view)
-                continue
-            # Identity is enough for the comparison, because a change of a bucket replaces its properties.
-            last_plan = self._last_plan
-            if last_plan is not None and last_plan[0] is span.bucket.properties and options is None:
-                table, r, w, pr, pw, next_w, next_pw = last_plan[1]
             else:
-                table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
-            # A replica selection policy, or a put that follows its get, needs its own table for some
-            # operations. The latter matters only if some nodes are not replicas, because a replica
-            # coordinates its own puts.
-            follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
-            if (selector is not None or follows_gets) and source == _CLIENT and not pending.are_updates:
-                ranges = (
-                    [*selector.tables(pending, span, table)] if selector else [(span.first, span.stop, table)]
-                )
-                if follows_gets and not pending.is_sub_batch:
-                    ranges = context_routing.route_puts_after_gets(pending, span, self.routes, ranges)
-                for first, stop, range_table in ranges:
-                    route_flags |= pending.tally.route(
-                        first, stop, range_table, r, w, pr, pw, source, False, next_w, next_pw
-                    )
-                continue
-            routed = pending.tally.route(
-                span.first, span.stop, table, r, w, pr, pw, source, pending.are_updates, next_w, next_pw
-            )
-            # Some reads that would be forwarded are cheaper to coordinate here (``direct_reads.py``).
-            if (
-                source == _CLIENT
-                and not routed & _CROSS_SITE
-                and options is None
-                and pending.batch.has_place(_OTHER)
-            ):
-                # ``request_extra_ms`` is positive if some link has a long round trip.
-                is_hop_slow = has_contexts and not self.has_sites and self._peers.limits.request_extra_ms > 0
-                direct_reads.choose(
-                    pending,
-                    span,
-                    self.routes,
-                    self._store,
-                    self.quorums.differences.large_buckets,
-                    is_hop_slow,
-                )
-            route_flags |= routed
+                route_flags |= self._route_span(pending, span, source, has_contexts)
         pending.is_cross_site |= route_flags & _CROSS_SITE != 0
         if route_flags & _HAS_UPDATES:
             # If the coordinators change while these updates are in flight, ``takeover/conflicts.py`` finds
@@ -437,19 +435,60 @@ class BatchCoordinator:
             self._instruments.refused.value += refused
         return route_flags
 
+    def _route_span(self, pending: PendingBatch, span: BatchSpan, source: int, has_contexts: bool) -> int:
+        """Route the operations on one eventually consistent bucket, and return the kernel's flags."""
+        plan = self._plan_of(span.bucket, pending.options)
+        table = plan.table
+        # A put with a context prefers the replica that answered the get which issued the context. That
+        # matters only if some nodes are not replicas, because a replica coordinates its own puts.
+        puts_prefer_replica = span.writes and has_contexts and 0 < table.n < table.nodes
+        has_preferences = puts_prefer_replica or self.quorums.selector is not None
+        if has_preferences and source == _CLIENT and not pending.are_updates:
+            # There are no direct reads here, because they would override the preferred coordinators.
+            return self._route_by_preference(pending, span, plan, puts_prefer_replica)
+        route_flags = plan.route(pending, span.first, span.stop, table, source)
+        # Some reads that would be forwarded are cheaper to coordinate here (``reads/direct_reads.py``).
+        if (
+            source == _CLIENT
+            and not route_flags & _CROSS_SITE
+            and pending.options is None
+            and pending.batch.has_place(_OTHER)
+        ):
+            # ``request_extra_ms`` is positive if some link has a long round trip.
+            is_hop_slow = has_contexts and not self.has_sites and self._peers.limits.request_extra_ms > 0
+            large_buckets = self.quorums.differences.large_buckets
+            direct_reads.choose(pending, span, self.routes, self._store, large_buckets, is_hop_slow)
+        return route_flags
+
+    def _route_by_preference(
+        self, pending: PendingBatch, span: BatchSpan, plan: QuorumPlan, puts_prefer_replica: bool
+    ) -> int:
+        """Route a span of clients in ranges, each with the table that a policy or a put's context prefers."""
+        ranges = [(span.first, span.stop, plan.table)]
+        if self.quorums.selector is not None:
+            ranges = [*self.quorums.selector.tables(pending, span, plan.table)]
+        if puts_prefer_replica and not pending.is_sub_batch:
+            ranges = context_routing.route_puts_after_gets(pending, span, self.routes, ranges)
+        route_flags = 0
+        for first, stop, table in ranges:
+            route_flags |= plan.route(pending, first, stop, table, _CLIENT)
+        return route_flags
+
     def _plan_of(self, bucket: Bucket, options: RequestOptions | None) -> QuorumPlan:
-        """Compute a bucket's routing table and quorum sizes, and cache them for the next batch."""
-        properties = bucket.properties
+        """Return a bucket's routing table and quorum sizes, which are cached for the next batch."""
+        properties, plan = bucket.properties, self._last_plan
+        # Identity is enough for the comparison, because a change of a bucket replaces its properties.
+        if plan is not None and plan.properties is properties and options is None:
+            return plan
         targets = self.view.targets(properties.n, bucket.name)
-        # R grows while replicas are copying lost data back. ``targets.also`` has the replicas after a
-        # rebalancing, of which a write needs a second quorum.
+        # R grows while replicas are copying lost data back. ``targets.also`` has the next replicas.
         sizes = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
         next_sizes = quorum_sizes_of(properties, options, (targets.also or targets).n)
-        plan = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
-        # The cache is keyed by properties. That is unsafe while some bucket changes its N or its
-        # coordinators, because two buckets with equal properties may then be routed differently.
+        plan = QuorumPlan(properties, self.routes.table(bucket), sizes, next_sizes)
+        # Two buckets may share their properties. They are routed alike, except while one changes its N or its
+        # coordinators, so nothing is cached then.
         if options is None and not (self.view.layout.resized or self.is_changing_coordinators):
-            self._last_plan = properties, plan
+            self._last_plan = plan
         return plan
 
     def _apply(self, pending: PendingBatch, source: int) -> int:
@@ -492,7 +531,7 @@ class BatchCoordinator:
         reads = pending.batch.pick(index, reading=True)
         sub_batch = self._sub_batch(pending, index)
         sub_batch.are_updates = True
-        pending.is_cross_site |= self.updates.run(sub_batch, reads)
+        pending.is_cross_site |= self.updates.run_sub_batch(sub_batch, reads)
 
     def _run_as_fallback(self, pending: PendingBatch) -> None:
         """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
@@ -506,7 +545,7 @@ class BatchCoordinator:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
         misrouted, self.quorums.misrouted = self.quorums.misrouted, []
         for pending, index in misrouted:
-            # The entry has kept its batch in flight. From here on the sub-batch does.
+            # The batch now waits for the sub-batch instead of this entry.
             pending.outstanding -= 1
             if now_ns >= pending.deadline_ns:
                 # The operations keep their ``Misrouted`` errors.
@@ -531,7 +570,7 @@ class BatchCoordinator:
             batch, [batch.count], done, monotonic_ns(self._store.clock), pending.deadline_ns, pending.options
         )
         sub_batch.is_sub_batch = True
-        # The parent stays in flight until ``done`` has run, which takes this back in ``take_answers``.
+        # The parent waits for the sub-batch. ``done`` subtracts this, in ``take_answers``.
         pending.outstanding += 1
         return sub_batch
 
@@ -540,6 +579,6 @@ class BatchCoordinator:
         self.quorums.take_answers(pending, self.node, index, answers)
 
 
-def _indices_where(batch: columns.Batch, coordination: int) -> bytes:
-    """Return the packed int32 indices of the operations that have this value in ``Batch.routing``."""
-    return array("i", [i for i in range(batch.count) if batch.routing[i] == coordination]).tobytes()
+def _indices_where(batch: columns.Batch, place: int) -> bytes:
+    """Return the packed int32 indices of the operations that have this place."""
+    return array("i", [i for i in range(batch.count) if batch.routing[i] == place]).tobytes()

@@ -22,6 +22,7 @@ from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.writes import check_version_set
 from sadik.node.data.dot_source import DotSource
+from sadik.node.data.items import key_of
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 
@@ -55,6 +56,7 @@ class ContextOperations:
             executed, or has failed with an error in ``batch.errors``.
         """
         name, digest = batch.name(index), batch.digest(index)
+        # Most batches have one bucket, so their first span saves a lookup by name.
         span = batch.spans[0]
         bucket = span.bucket if index < span.stop else self._store.buckets.of_record(name)
         if stored and bucket.lww:
@@ -77,10 +79,8 @@ class ContextOperations:
         """Encode a key's live siblings, and the context that covers them."""
         if stored is None or typed.is_typed(stored):
             # A counter is returned as one value, its sum. A collection or an unreadable record raises.
-            kind, siblings = (
-                typed.TOTAL,
-                _record(bucket, name, digest, stored, now_ms, self._store).siblings(),
-            )
+            record = _record(bucket, name, digest, stored, now_ms, self._store)
+            kind, siblings = typed.TOTAL, record.siblings()
         else:
             kind, siblings = 0, versions.siblings(stored, bucket.flushed_at, now_ms)
         context = self._contexts.seal(
@@ -107,16 +107,16 @@ def _record(
     bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int, writer: DotSource
 ) -> Record:
     """Wrap a version set in a ``Record``. Raises ``WrongType`` if the key holds a collection."""
-    # A name is the bucket's length (1 byte), the bucket, the key's length (2 bytes) and the key.
-    key, version_set = name[name[0] + 3 :], stored or b""
+    version_set = base = stored or b""
+    is_readable = stored is not None
     record = Record(
         bucket.name,
-        key,
+        key_of(name),
         name,
         digest,
         version_set,
-        version_set,
-        stored is not None,
+        base,
+        is_readable,
         bucket.flushed_at,
         now_ms,
         writer,

@@ -24,7 +24,10 @@ Ranges = list[tuple[int, int, quorum.Table]]
 
 @lru_cache(maxsize=1024)
 def node_hint(node: NodeId) -> int:
-    """Return the 64-bit hash by which a causal context names the node that issued it."""
+    """Return the 64-bit hash by which a causal context names the node that issued it.
+
+    The context's format calls this its *hint*, which is unrelated to hinted handoff.
+    """
     return int.from_bytes(digest.digest(node.encode())[:8], "big")
 
 
@@ -40,7 +43,8 @@ def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes
     """
     batch, view, bucket = pending.batch, routes.view, span.bucket
     primaries = view.targets(bucket.properties.n, bucket.name).primaries
-    # By index of each put that is the only operation of its client, the node hash in its context.
+    # By index of each put that is the only operation of its client, the node hash in its context. A
+    # client's malformed context gives None and no error, so it cannot fail the other clients' operations.
     node_hints = {
         first: decode_hint(contexts.decode_put(batch.payload(first))[0])
         for first, stop in pairwise([0, *pending.stops])
@@ -65,7 +69,7 @@ def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes
 
 
 def withhold_contexts(batch: columns.Batch) -> None:
-    """Avoid forwarding operations with a context to peers whose version is too old for them.
+    """Keep operations with a context from being forwarded. The caller has found a peer too old for them.
 
     The first such operation gets the status AGAIN. So do all operations after it, which would otherwise
     overtake it.

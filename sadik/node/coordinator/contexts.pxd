@@ -10,7 +10,7 @@ from sadik.node.data.records cimport Record
 cdef class Contexts:
     cdef BatchStore _store
     cdef Purges _purges
-    cdef object _batches, _key, _members, _hint
+    cdef object _batches, _secret, _members, _node_hash
 
     cpdef bytes encode(self, Record record, entries=*)
     cpdef bytes seal(self, Bucket bucket, name, digest, flushed_at, entries)

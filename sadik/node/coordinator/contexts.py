@@ -28,14 +28,14 @@ class Contexts:
     """Encodes and validates causal contexts, and applies the writes that carry one.
 
     Args:
-        key: The key with which this cluster's contexts are authenticated.
+        secret: The key of the MAC that authenticates this cluster's contexts.
     """
 
     def __init__(
-        self, batches: BatchCoordinator, store: Store, key: bytes, members: Membership, purges: Purges
+        self, batches: BatchCoordinator, store: Store, secret: bytes, members: Membership, purges: Purges
     ) -> None:
-        self._batches, self._store, self._key, self._members = batches, store, key, members
-        self._purges, self._hint = purges, node_hint(batches.node)
+        self._batches, self._store, self._secret, self._members = batches, store, secret, members
+        self._purges, self._node_hash = purges, node_hint(batches.node)
 
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """Encode the vector clock of ``record``, or else ``entries``, as a context; ``b""`` if empty."""
@@ -49,12 +49,14 @@ class Contexts:
     ) -> bytes:
         """Encode and authenticate a context like ``encode``, for a caller that has no ``Record``."""
         if self._batches.is_alone or bucket.is_strong:
-            return seal_context(entries, digest, self._key, None, flushed_at)
+            return seal_context(entries, digest, self._secret, None, flushed_at)
         # Include the purge cutoff. Without it, a client session that has seen a tombstone would consider
         # later reads stale once that tombstone is purged. The cutoff is a whole millisecond, so subtracting 1
-        # sets all bits of the logical counter, by which ``is_flush`` tells it from a flush timestamp.
+        # sets all bits of the logical counter, by which ``is_flush`` tells it from a flush timestamp. A
+        # flush has that counter only as the 65,536th timestamp of a millisecond. ``decode`` then merely does
+        # not adopt it.
         purged = self._purges.key_cutoff(bucket, name, digest, entries)
-        return seal_context(entries, digest, self._key, self._hint, max(flushed_at, purged - 1))
+        return seal_context(entries, digest, self._secret, self._node_hash, max(flushed_at, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
         """Return the vector clock in a client's context, which must have been issued for the same record.
@@ -65,13 +67,13 @@ class Contexts:
         Raises:
             InvalidContext: The context is malformed, is for another record, or predates a conversion.
         """
-        entries, flushed_at = decode_whole(context, record.digest, self._key)
+        entries, lower_bound = decode_whole(context, record.digest, self._secret)
         bucket = self._store.bucket(record.bucket)
         if (
             entries
             and (conversion := bucket.conversion)
             and conversion.has_spare
-            and flushed_at < conversion.stamp <= bucket.flushed_at
+            and lower_bound < conversion.stamp <= bucket.flushed_at
         ):
             # An older Sadik version (``has_spare``) converted the bucket by flushing it, and rewriting its
             # values with new dots. The bucket's flush timestamp shows that flush, but the context's does
@@ -80,17 +82,16 @@ class Contexts:
                 "stale context: it predates the conversion of the bucket; read the key again"
             )
         # A purge cutoff hides no values, so it must not be adopted as a flush.
-        if flushed_at > record.flushed_at and is_flush(flushed_at):
-            record.flushed_at = flushed_at
+        if lower_bound > record.flushed_at and is_flush(lower_bound):
+            record.flushed_at = lower_bound
+        if bucket.is_strong:
+            return entries
         # A context that is ahead of this replica may cover a value that only an absent member has. The mark
         # keeps the write's tombstone from being purged without that member (``data/census.py``), whose value
         # would otherwise reappear.
-        if not bucket.is_strong and entries != (local := versions.context(record.encoded)):
-            local_clock = dict(local)
-            if [
-                actor for actor, timestamp in entries if timestamp > local_clock.get(actor, 0)
-            ] and self._members.absent():
-                return marked_foreign(entries)
+        local = versions.context(record.encoded)
+        if entries != local and _is_ahead(entries, local) and self._members.absent():
+            return marked_foreign(entries)
         return entries
 
     def write(
@@ -115,6 +116,12 @@ class Contexts:
         else:
             require_values(record)
             record.put(value, expires_at_ms, metadata, covers)
-        # A put leaves one value of its own, and a delete none. Any further value is a sibling.
-        has_siblings = covers is not None and len(record.siblings()) > (value is not None)
+        own_values = 0 if value is None else 1
+        has_siblings = covers is not None and len(record.siblings()) > own_values
         return None if has_siblings else self.encode(record)
+
+
+def _is_ahead(entries: versions.Entries, local_entries: versions.Entries) -> bool:
+    """Return True if a vector clock covers a write that the local one has not seen."""
+    local_clock = dict(local_entries)
+    return any(timestamp > local_clock.get(actor, 0) for actor, timestamp in entries)

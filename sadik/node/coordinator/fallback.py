@@ -87,13 +87,14 @@ class FallbackCoordinator(DotSource):
         # The writes get timestamps from ``first`` on. One above ``limit`` is too far ahead of the wall clock.
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
         # ``DotSource.horizon`` is a copy of the store's, so it is refreshed before each use.
-        self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
+        self.horizon = self._store.horizon
+        run_context = partial(self._store.run_context, self, batch, now_ms)
         timestamp_last = replica.apply(
-            batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
+            batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run_context
         )
         # With ``asks``, the kernel has skipped the operations that need a quorum read first, and marked them
         # as ASKING. At a fallback only a handler does that read, so they get the status AGAIN.
-        for i in range(batch.count) if columns.ASKING in batch.routing else ():
+        for i in range(batch.count):
             if batch.routing[i] == columns.ASKING:
                 leave(batch, i)
         if not timestamp_last:
@@ -102,7 +103,12 @@ class FallbackCoordinator(DotSource):
         # follow it.
         if timestamp_last <= limit:
             self._store.hybrid.advance(timestamp_last)
-        ticket, previous_write = 0, memoryview(batch.previous).cast("i")
+        return self._store_writes(pending, view)
+
+    def _store_writes(self, pending: PendingBatch, view: View) -> int:
+        """Store a batch's new version sets as hints, and return the ticket. A rejected write fails."""
+        batch, ticket = pending.batch, 0
+        previous_write = memoryview(batch.previous).cast("i")
         for i in range(batch.count):
             if new_set := batch.set(i):
                 bucket = pending.bucket(i)
@@ -129,7 +135,8 @@ class FallbackCoordinator(DotSource):
         Otherwise a write would cover the dots of these hints without having read their values, and drop them.
         The write gets its dot from the fallback's actor, which also wrote the hints.
         """
-        record.dot_source, self.horizon = self, self._store.horizon
+        record.dot_source = self
+        self.horizon = self._store.horizon
         if merged := self._with_hints(record):
             record.begin_with(merged)
 
@@ -146,7 +153,9 @@ class FallbackCoordinator(DotSource):
         if not self._hints.may_have_sets(record.digest):
             return b""
         hinted = self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
-        merged = versions.merge(record.initial, hinted) if hinted else b""
+        if not hinted:
+            return b""
+        merged = versions.merge(record.initial, hinted)
         return versions.keep_newest(merged) if self._store.bucket(record.bucket).lww else merged
 
     def read_with_hints(self, batch: columns.Batch) -> ReadBatch:
@@ -161,8 +170,8 @@ class FallbackCoordinator(DotSource):
             self._hints.sets_for(digests[: len(sets)], limit) if self._hints.has_sets else [b""] * len(sets)
         )
         merged_sets: list[bytes] = []
-        for coordination, local, hinted in zip(batch.routing, sets, hinted_sets, strict=False):
-            if coordination != columns.HERE or local is None:
+        for place, local, hinted in zip(batch.routing, sets, hinted_sets, strict=False):
+            if place != columns.HERE or local is None:
                 merged_sets.append(b"")
             else:
                 merged_sets.append(versions.merge(local, hinted) if local and hinted else local or hinted)
@@ -227,21 +236,17 @@ class FallbackCoordinator(DotSource):
     def _store_hint(
         self, view: View, digest: bytes, name: bytes, version_set: bytes, targets: Targets
     ) -> int:
-        """Store a version set as a hint for each primary that this node replaces, or else for the first.
+        """Store a version set as a hint for the primary that this node replaces, or else for the first.
 
         The second case is a coordinator that is not the fallback of any primary in this view. It must still
         keep the write, and the hint takes it to a primary later.
         """
         partition = view.partition_of(digest)
-        primaries, contacted = (
-            targets.primaries[partition].tolist(),
-            selection.reachable(targets)[partition].tolist(),
-        )
-        replaced = [owner for owner, number in zip(primaries, contacted, strict=True) if number == view.me]
-        ticket: int = 0
-        for owner in replaced or primaries[:1]:
-            ticket = max(ticket, self._hints.add_sets(view.nodes[owner], [(digest, name, version_set)]))
-        return ticket
+        primaries = targets.primaries[partition].tolist()
+        contacted = selection.reachable(targets)[partition].tolist()
+        # A node replaces at most one primary of a partition.
+        owner = primaries[contacted.index(view.me) if view.me in contacted else 0]
+        return self._hints.add_sets(view.nodes[owner], [(digest, name, version_set)])
 
 
 def read_batch_of(sets: Sequence[bytes]) -> ReadBatch:

@@ -43,6 +43,8 @@ log = logging.getLogger("sadik.coordinator")
 
 Messages = list[tuple[NodeId, Frame]]
 
+_QUORUMS_BYTES: Final = 4
+"""The length of the quorums that precede the operations in FORWARD_QUORUMS."""
 _PEER: Final = quorum.PEER
 _FORWARD_REPLY: Final = Kind.FORWARD | REPLY
 
@@ -70,9 +72,8 @@ class ForwardService:
         """Run each FORWARD_QUORUMS message as its own batch, because a batch has one set of quorums."""
         for node, frame in messages:
             is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
-            self._run(
-                [(node, frame)], is_late and self._resume_guard.is_stale(node), bytes(frame.payload[:4])
-            )
+            is_stale = is_late and self._resume_guard.is_stale(node)
+            self._run([(node, frame)], is_stale, bytes(frame.payload[:_QUORUMS_BYTES]))
 
     def _on_messages(self, messages: Messages) -> None:
         self._waiting += messages
@@ -92,16 +93,19 @@ class ForwardService:
 
     def _return_stale(self) -> None:
         """Return unexecuted the messages that may predate a pause of this process. Their senders retry."""
-        messages, self._waiting, fresh = self._waiting, [], []
+        messages, self._waiting = self._waiting, []
+        fresh = []
         for message in messages:
             if self._resume_guard.is_stale(message[0]):
-                self._run([message], True)
+                self._run([message], is_stale=True)
             else:
                 fresh.append(message)
         self._waiting = fresh + self._waiting
 
     def _run(self, messages: Messages, is_stale: bool = False, quorums: bytes = b"") -> None:
         """Coordinate some messages as one batch.
+
+        A batch that is decided at once calls ``_reply``, which may enter this again for the queued messages.
 
         Args:
             is_stale: Execute nothing, and reply with the status AGAIN (``resume_guard.py``).
@@ -110,7 +114,7 @@ class ForwardService:
         batches, refusal = self._batches, None
         try:
             batch, stops, timeouts_ms, layouts = packets.decode_operations(
-                [frame.payload[4:] if quorums else frame.payload for _, frame in messages]
+                [frame.payload[_QUORUMS_BYTES:] if quorums else frame.payload for _, frame in messages]
             )
         except ProtocolError as error:
             if len(messages) > 1:
@@ -142,18 +146,22 @@ class ForwardService:
             pending.options = unpack_quorums(quorums)
         else:
             self._awaited[batch] = len(messages)
-        # In the first and last case all operations have ended, so ``send`` sends nothing and only replies.
-        if is_stale:
-            leave_to_slow_path(batch, 0)
-            batches.send(pending, 0)
-        elif refusal is None:
+        if not is_stale and refusal is None:
             batches.run(pending, _PEER)
         else:
-            batches.refuse(pending, refusal)
-            batches.send(pending, 0)
+            self._return_unexecuted(pending, None if is_stale else refusal)
         if pending.is_cross_site:
             self._awaited.pop(batch, None)
             self._run_waiting()
+
+    def _return_unexecuted(self, pending: PendingBatch, error: Misrouted | None) -> None:
+        """Reply to all operations of a batch with an error, or else with the status AGAIN."""
+        if error is None:
+            leave_to_slow_path(pending.batch, first=0)
+        else:
+            self._batches.refuse(pending, error)
+        # All operations have ended, so this only replies.
+        self._batches.send(pending, ticket=0)
 
     def _run_singly(self, messages: Messages) -> None:
         """Run each message as its own batch, so that an error in one does not fail the others."""

@@ -8,10 +8,11 @@ from sadik.kernels.native.quorum cimport Tally
 @cython.final
 cdef class PendingBatch:
     cdef public Batch batch
-    cdef public object stops, done, options, stored, applied_at, deferred, returned_sets
-    cdef public bint is_counted, is_fallback, is_cross_site, is_sub_batch, is_internal, are_updates
+    cdef public object stops, done, options, stored, applied_at, deferred, quorum_results
+    cdef public bint has_recorded_metrics, is_cross_site
+    cdef public bint is_fallback, is_sub_batch, is_internal, are_updates
     cdef public Py_ssize_t outstanding, size
-    cdef public dict fetched, merged, remote_sets
+    cdef public dict direct_reads, merged, remote_sets
     cdef public list answered, reasons, held_runs
     cdef public object routes
     cdef public Tally tally
@@ -25,4 +26,4 @@ cdef class ReplicaRequest:
     cdef readonly object node, owner, relay
     cdef readonly bytes index
     cdef readonly int64_t sent_ns
-    cdef readonly uint64_t sets
+    cdef readonly uint64_t quorum_mask

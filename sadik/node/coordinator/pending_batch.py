@@ -11,7 +11,8 @@ This module is compiled (``pending_batch.pxd``).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -22,6 +23,9 @@ from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection import Share
 from sadik.storage.engine import STORED, ReadBatch
+
+NEVER_NS: Final = (1 << 63) - 1
+"""A monotonic time that is never reached."""
 
 Done = Callable[[columns.Batch, Sequence[int]], None]
 """A callback that receives a batch, and the numbers of its newly decided runs.
@@ -44,41 +48,74 @@ class DeferredReads(NamedTuple):
     shares: list[Share]
 
 
+@dataclass(slots=True)
+class QuorumResult:
+    """The version set that the client of a read saw, and whether a later reply has proven it stale."""
+
+    version_set: bytes
+    is_stale: bool = False
+
+
 class PendingBatch:
     """The state of one batch at its coordinator, from routing to the last reply.
+
+    The creator of a batch sets four flags before routing it, and they never change. Only these combinations
+    occur. A *sub-batch* runs some operations of another batch, its *parent*.
+
+    | the batch | created in | flags |
+    |---|---|---|
+    | comes from clients, or is forwarded | ``submit``, ``forwards.py`` | none |
+    | retries misrouted operations | ``_retry_misrouted`` | ``is_sub_batch`` |
+    | runs updates after their quorum read | ``_run_updates`` | ``is_sub_batch``, ``are_updates`` |
+    | has keys without a live primary | ``_run_as_fallback`` | ``is_sub_batch``, ``is_fallback`` |
+    | is a quorum read | ``Updates.read_from_replicas`` | ``is_internal``, maybe ``are_updates`` |
+    | commits a transaction | ``Updates.commit`` | maybe ``is_fallback``, maybe ``are_updates`` |
+    | writes back what a transaction has read | ``transactions/write_back.py`` | none |
+    | recreates deleted collections | ``reads/differences.py`` | ``is_internal`` |
+
+    ``outstanding`` counts what the batch waits for. At 0 it is *released*: it leaves
+    ``QuorumTracker.in_flight``, and read repair starts. Its columns stay valid, because they are ordinary
+    objects. Whoever adds 1 must subtract it exactly once, and then call ``QuorumTracker.decide``:
+
+    | the batch waits for | added in | subtracted in |
+    |---|---|---|
+    | a replica, or the local fsync | ``_send_shares``, ``relays.py`` | ``settle`` |
+    | another coordinator | ``_send_shares`` | ``take_answers``, ``fail_forward`` |
+    | a sub-batch, or a strong bucket's leader | ``_sub_batch``, ``BucketProtocol.run`` | ``take_answers`` |
+    | the retry of misrouted operations | ``_take_failures`` | ``_retry_misrouted`` |
+    | the recreation of collections | ``_recreate_collections`` | there |
+
+    Code that sends several shares also adds 1 around a step that may finish at once (``quorum_tracker.py``).
 
     Attributes:
         stops: The exclusive end index of each run.
         tally: The kernel that routes the operations and counts their replies.
         started_ns, deadline_ns: Monotonic times.
-        is_counted: The batch has been recorded in the latency and outcome metrics.
         options: The quorums and timeout of the request. None uses the buckets' properties.
+        is_sub_batch: The results are copied into the parent, and only that retries misrouted operations.
+        is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
+        is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
+        are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
+        is_cross_site: Some quorum needs a replica in another site. Routing sets this.
+        has_recorded_metrics: The batch has been recorded in the latency and outcome metrics.
+        size: The estimated memory of the batch, in bytes.
         stored: The local version sets before the batch, one per operation (``before``). None until they are
             read. If the batch only writes, it is reset to None after sending, because only reads need it.
         applied_at: The wall time, as a timestamp, at which the local replica ran the batch or its direct
             reads began. Read repair uses it to tell earlier writes from later ones. It is 0 otherwise, as for
             the quorum read of an update.
-        is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
-        is_cross_site: Some quorum needs a replica in another site.
-        is_sub_batch: This is a sub-batch. Its results are copied into its parent, and only the parent retries
-            misrouted operations.
-        is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
-        outstanding: The number of outstanding requests to other nodes and to the local disk, plus unfinished
-            sub-batches. The batch is released at 0.
-        size: The estimated memory of the batch, in bytes.
         deferred: Hedged reads that have not been sent yet.
-        fetched: By index of a direct read, the first version set that a replica sent. None if the batch has
-            no direct reads.
+        direct_reads: By index of a direct read, the first version set that a replica sent. None if the batch
+            has no direct reads.
         merged: By index of a read, its local version set merged with all replies. It has an entry only if the
             local result may be out of date.
-        returned_sets: For the stale-read metric: by index of a read with a late reply, the version set that
-            its client saw. The entry becomes None once the read has been counted as stale.
+        quorum_results: For the stale-read metric, by index of a read with a late reply. None before the
+            first.
         remote_sets: By node and index of a read, that node's version set if it differs from the local one, or
             None if the node cannot read it. Read repair uses this.
         answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
             Read repair sends only to these.
         reasons: (node, reason) for each node that failed, for the client's error message.
-        are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
         routes: The routes under which this node coordinates the batch's updates. After a change of
             coordinators, ``takeover/conflicts.py`` waits for such batches, and then resets this. None if the
             batch has no updates.
@@ -99,20 +136,23 @@ class PendingBatch:
         self.stops = stops
         self.done = done
         self.started_ns = started_ns
-        self.is_counted = False
         self.deadline_ns = deadline_ns
         self.options = options
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
         self.applied_at = 0
-        self.is_fallback = self.is_cross_site = self.is_sub_batch = self.is_internal = self.are_updates = (
-            False
-        )
-        self.outstanding = self.size = 0
+        self.is_sub_batch = False
+        self.is_fallback = False
+        self.is_internal = False
+        self.are_updates = False
+        self.is_cross_site = False
+        self.has_recorded_metrics = False
+        self.outstanding = 0
+        self.size = 0
         self.deferred: DeferredReads | None = None
-        self.fetched: dict[int, bytes] | None = None
+        self.direct_reads: dict[int, bytes] | None = None
         self.merged: dict[int, bytes] = {}
-        self.returned_sets: dict[int, bytes | None] | None = None
+        self.quorum_results: dict[int, QuorumResult] | None = None
         self.remote_sets: dict[NodeId, dict[int, bytes | None]] = {}
         self.answered: list[tuple[NodeId, bytes]] = []
         self.reasons: list[tuple[str, str]] = []
@@ -131,8 +171,8 @@ class PendingBatch:
 
         For a direct read, it is the first replica's version set.
         """
-        if self.fetched and index in self.fetched:
-            return self.fetched[index]
+        if self.direct_reads and index in self.direct_reads:
+            return self.direct_reads[index]
         stored = self.stored
         # The engine reads a limited number of bytes at once, so ``stored`` covers only ``taken`` operations.
         if stored is None or index >= stored.taken or stored.status[index] != STORED:
@@ -163,7 +203,7 @@ class ReplicaRequest:
         kind: The kind of share, such as ``quorum.WRITE`` or ``quorum.READ``.
         node: The node that must reply. For an fsync of the local disk it is this node.
         owner: The primary that ``node`` replaces as a fallback; None if ``node`` is a primary.
-        sets: A bit mask of the replica sets in whose quorums the reply counts (``quorum_rule.py``).
+        quorum_mask: A bit mask of the replica sets in whose quorums the reply counts (``quorum_rule.py``).
         index: The indices of the operations, as packed int32.
         sent_ns: The monotonic time from which the request's latency is measured.
         relay: The node that relays the share to ``node``; None if it was sent directly.
@@ -175,7 +215,7 @@ class ReplicaRequest:
         kind: int,
         node: NodeId,
         owner: NodeId | None,
-        sets: int,
+        quorum_mask: int,
         index: bytes,
         sent_ns: int,
         relay: NodeId | None = None,
@@ -184,7 +224,7 @@ class ReplicaRequest:
         self.kind = kind
         self.node = node
         self.owner = owner
-        self.sets = sets
+        self.quorum_mask = quorum_mask
         self.index = index
         self.sent_ns = sent_ns
         self.relay = relay

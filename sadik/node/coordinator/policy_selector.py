@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import compress, groupby, pairwise, takewhile
 from numbers import Real
+from operator import itemgetter
 from typing import Any, Final
 
 from sadik.env.clock import Clock
@@ -22,13 +23,12 @@ from sadik.env.policy_guard import PolicyGuard
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
-from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import NEVER_NS, PendingBatch, ReplicaRequest
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.selection_policy import ReplicaSelection
 
 RANK_INTERVAL_NS: Final = 1_000_000
-_NEVER_NS: Final = 1 << 63
 _IS_WRITE: Final = bytes(kind & columns.WRITES > 0 for kind in range(256))
 """A table for ``bytes.translate``, which maps each kind of operation to 1 if it writes."""
 
@@ -60,9 +60,9 @@ class PolicySelector:
         self._hedge_forwarded_reads, self._send_deferred_reads = hedge_forwarded_reads, send_deferred_reads
         self._clock = clock
         self._ranking: tuple[NodeId, ...] = ()
-        self._rank_due_ns = -_NEVER_NS
+        self._rank_due_ns = -NEVER_NS
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_due_ns = _NEVER_NS
+        self._timer_due_ns = NEVER_NS
 
     def on_response(self, request: ReplicaRequest) -> None:
         if request.kind != quorum.DISK:
@@ -84,12 +84,14 @@ class PolicySelector:
             yield span.first, span.stop, default
             return
         ranked = self._routes().table(span.bucket, ranking=ranking)
-        is_write, first = pending.batch.kinds[: pending.batch.count].translate(_IS_WRITE), span.first
+        is_write = pending.batch.kinds[: pending.batch.count].translate(_IS_WRITE)
         # A run is one client's operations. Adjacent runs share a range if both write, or both only read.
-        for writes, runs in groupby(pairwise([0, *pending.stops]), lambda run: 1 in is_write[slice(*run)]):
-            stop = min(max(end for _, end in runs), span.stop)
+        runs = [(1 in is_write[start:end], end) for start, end in pairwise([0, *pending.stops])]
+        first = span.first
+        for has_writes, group in groupby(runs, itemgetter(0)):
+            stop = min(max(end for _, end in group), span.stop)
             if first < stop:
-                yield first, stop, default if writes else ranked
+                yield first, stop, default if has_writes else ranked
                 first = stop
 
     def _current_ranking(self) -> tuple[NodeId, ...]:
@@ -107,13 +109,13 @@ class PolicySelector:
 
     # Hedging.
 
-    def on_forward(self, number: int, usual_ns: int) -> None:
+    def on_forward(self, request_id: int, usual_ns: int) -> None:
         """Schedule the hedge of a forwarded request, unless the policy keeps the default ``usual_ns``."""
-        request = self._requests[number]
+        request = self._requests[request_id]
         if request.pending.batch.writes < request.pending.batch.count:
             delay_ns = self._delay_ns(request.node, usual_ns)
             if delay_ns != usual_ns:
-                self._schedule(number, request.sent_ns + delay_ns)
+                self._schedule(request_id, request.sent_ns + delay_ns)
 
     def defer(self, pending: PendingBatch, near: Mapping[NodeId, int], has_fallback: bool) -> int:
         """Schedule the hedged reads of the batch that was just sent, and return their delay.
@@ -130,27 +132,31 @@ class PolicySelector:
         if delay_ns != usual_ns:
             requests = self._requests
             # The batch's requests are the newest ones.
-            for number in takewhile(lambda number: requests[number].pending is pending, reversed(requests)):
-                if requests[number].kind == quorum.READ:
-                    self._schedule(number, pending.started_ns + delay_ns)
+            for request_id in takewhile(
+                lambda request_id: requests[request_id].pending is pending, reversed(requests)
+            ):
+                if requests[request_id].kind == quorum.READ:
+                    self._schedule(request_id, pending.started_ns + delay_ns)
         return delay_ns
 
     def drop_answered(self) -> None:
         """Cancel the hedges of requests that are no longer outstanding."""
         requests = self._requests
-        self.hedges = {number: due_ns for number, due_ns in self.hedges.items() if number in requests}
+        self.hedges = {
+            request_id: due_ns for request_id, due_ns in self.hedges.items() if request_id in requests
+        }
 
     def cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_due_ns = None, _NEVER_NS
+        self._timer, self._timer_due_ns = None, NEVER_NS
 
     def _delay_ns(self, node: NodeId, usual_ns: int) -> int:
         delay_ms = self._guard.call("hedge_ms", node, usual_ns / 1e6, valid=_is_delay)
-        return usual_ns if delay_ms is None else round(min(float(delay_ms) * 1e6, _NEVER_NS))
+        return usual_ns if delay_ms is None else round(min(float(delay_ms) * 1e6, NEVER_NS))
 
-    def _schedule(self, number: int, due_ns: int) -> None:
-        self.hedges[number] = due_ns
+    def _schedule(self, request_id: int, due_ns: int) -> None:
+        self.hedges[request_id] = due_ns
         self._set_timer(due_ns)
 
     def _set_timer(self, due_ns: int) -> None:
@@ -163,24 +169,28 @@ class PolicySelector:
     def _on_timer(self) -> None:
         # An event loop may round a delay down.
         now_ns = max(self._clock.monotonic_ns(), self._timer_due_ns)
-        self._timer, self._timer_due_ns = None, _NEVER_NS
+        self._timer, self._timer_due_ns = None, NEVER_NS
         self.drop_answered()
-        for number in [number for number, due_ns in self.hedges.items() if due_ns <= now_ns]:
-            del self.hedges[number]
-            request = self._requests.get(number)
+        for request_id in [request_id for request_id, due_ns in self.hedges.items() if due_ns <= now_ns]:
+            del self.hedges[request_id]
+            request = self._requests.get(request_id)
             if request is None:
                 continue
             if request.kind != quorum.FORWARD:
                 self._send_deferred_reads(request.pending)
             elif self._has_all_primaries(request):
-                # With a primary down, a fallback might count, so the tick hedges after the default delay.
                 self._hedge_forwarded_reads(request)
-        self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
+        self._set_timer(min(self.hedges.values(), default=NEVER_NS))
 
     def _has_all_primaries(self, request: ReplicaRequest) -> bool:
-        """Return True if all primaries of the request's keys are up."""
+        """Return True if all primaries of the request's keys are up, so that an early hedge is safe.
+
+        Otherwise a fallback might count in the hedge's quorum, so the tick hedges after the default delay.
+        """
         view, pending = self._routes().view, request.pending
-        for i in () if all(view.up) else memoryview(request.index).cast("i"):
+        if all(view.up):
+            return True
+        for i in memoryview(request.index).cast("i"):
             bucket = pending.bucket(i)
             targets = view.targets(bucket.properties.n, bucket.name)
             if targets.live_primaries[view.partition_of(pending.batch.digest(i))] < targets.n:

@@ -25,11 +25,23 @@ class BucketProtocol:
     """
 
     def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
-        """Route one bucket's operations. Those for the pseudo-node ``len(view.nodes)`` go to ``run``."""
+        """Route one bucket's operations with ``pending.tally.route``, which fills ``Batch.routing``.
+
+        Those that it forwards to the pseudo-node ``len(view.nodes)`` come back to ``run``.
+
+        Args:
+            source: Where the batch comes from, such as ``quorum.CLIENT`` or ``quorum.PEER`` (``batches.py``).
+        """
         raise InvalidRequest(_MISSING)
 
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
-        """Run some operations here, and pass their results to ``BatchCoordinator.take_local_answers``."""
+        """Run some operations here, and pass their results to ``BatchCoordinator.take_local_answers``.
+
+        Add 1 to ``pending.outstanding`` for each such call, which subtracts it again.
+
+        Args:
+            index: The indices of the operations, as packed int32.
+        """
         raise InvalidRequest(_MISSING)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:

@@ -23,7 +23,7 @@ cdef class QuorumTracker:
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
     cdef public object failover_buckets, on_failover_write
-    cdef object _node, _sync, _hint_sync, _missed, _run_protocol, _health, _instruments
+    cdef object _node, _sync, _hint_sync, _missed, _run_strong, _health, _instruments
     cdef object _nodes, _view_number, _layout, _clock, _relay_sites
     cdef dict _replica_seconds
     cdef CounterChild _done, _forwarded
@@ -37,10 +37,11 @@ cdef class QuorumTracker:
     cpdef send(self, PendingBatch pending, ticket)
     @cython.locals(
         position=Py_ssize_t, share_kind=int, last_kind=int, replaced=int, index=bytes, last_index=bytes,
-        has_spares=bint,
+        has_spares=bint, is_for_strong_bucket=bint,
         now_ns=int64_t, peers=Peers
     )
     cdef _send_shares(self, PendingBatch pending, nodes, list shares, ticket)
+    cdef _send_message(self, PendingBatch pending, request, node, int share_kind, payload)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _pop_request(self, node, number)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)
@@ -53,9 +54,9 @@ cdef class QuorumTracker:
     cpdef take_answers(self, PendingBatch pending, node, index, payload)
     cdef _take_failures(self, PendingBatch pending, node, index, wanted, failures)
     @cython.locals(pending=PendingBatch)
-    cpdef settle(self, ReplicaRequest request, is_counted)
+    cpdef settle(self, ReplicaRequest request, counts_for)
     cpdef decide(self, PendingBatch pending, runs)
-    cdef bint _expects_replies(self, PendingBatch pending) except -1
+    cdef bint _keep_waiting(self, PendingBatch pending) except -1
     @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)
     cdef _answer(self, PendingBatch pending, runs)
     cpdef deliver(self, PendingBatch pending, runs)

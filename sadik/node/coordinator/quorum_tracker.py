@@ -5,8 +5,13 @@ replied. ``batches.py`` passes each batch to ``send`` after routing it and apply
 ``replica/service.py`` is the other side. This file does the work per node. The kernel ``Tally`` counts the
 replies per operation, and compares them with R or W (``kernels/reference/quorum_rule.py``).
 
-Messages. The kernel splits a batch into *shares*, each with the operations of one kind for one node. A
-share's ``index`` lists them as packed int32, so ``len(index) // 4`` is their number.
+Messages. The kernel splits a batch into *shares*, each with the operations of one kind for one node. A share
+is the tuple (kind, node number, replaced, quorum mask, index):
+
+- ``replaced`` is the number of the primary that the node replaces as a fallback, or -1.
+- ``quorum_mask`` has a bit for each quorum in which the reply counts (``quorum_rule.py``). A primary's reply
+  counts for W and PW, and a fallback's only for W.
+- ``index`` lists the operations as packed int32, so ``len(index) // 4`` is their number.
 
 | share | message | the node | its reply |
 |---|---|---|---|
@@ -15,6 +20,7 @@ share's ``index`` lists them as packed int32, so ``len(index) // 4`` is their nu
 | READ | READS | compares fingerprints with its own sets | empty, or the sets that differ |
 | SPARE | READS, later | is remote or a fallback, and serves as a hedge | as for READ |
 | FORWARD | FORWARD | coordinates the operations itself | their results |
+| FORWARD to ``len(nodes)`` | none | is this node, for a strong bucket (``protocol.py``) | |
 | MISSING | none | is down and has no fallback, so it gets hints | |
 | DISK | none | is this node, whose write awaits an fsync | |
 
@@ -67,10 +73,10 @@ from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, replica
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.pending_batch import DeferredReads, PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import NEVER_NS, DeferredReads, PendingBatch, ReplicaRequest
 from sadik.node.coordinator.policy_selector import PolicySelector
 from sadik.node.coordinator.reads.differences import DivergentReads
-from sadik.node.coordinator.relays import encode_relay_request
+from sadik.node.coordinator.relays import encode_spread
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.data import items
@@ -81,8 +87,6 @@ from sadik.node.quorums.selection_policy import ReplicaSelection
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.coordinator")
-
-NEVER_NS: Final = (1 << 63) - 1
 
 Replies = Sequence[tuple[NodeId, Frame]]
 
@@ -128,6 +132,8 @@ def encode_share(
 class QuorumTracker:
     """Sends batches to their replicas, and counts the replies until each operation has its quorum.
 
+    ``on_routes`` completes the initialization, and must be called before the first batch.
+
     Attributes:
         view, routes: The current layout and live nodes, and the coordinator of each partition.
         in_flight: The batches in flight, oldest first, each with the number of the view that routed it.
@@ -151,7 +157,7 @@ class QuorumTracker:
         sync: SyncService,
         hint_sync: SyncService,
         missed: MissedWrites,
-        run_protocol: Callable[[PendingBatch, bytes], None],
+        run_strong: Callable[[PendingBatch, bytes], None],
         differences: DivergentReads,
         health: NodeHealth,
         instruments: CoordinatorInstruments,
@@ -183,7 +189,7 @@ class QuorumTracker:
         self._sync = sync
         self._hint_sync = hint_sync
         self._missed = missed
-        self._run_protocol = run_protocol
+        self._run_strong = run_strong
         self._health = health
         self._instruments = instruments
         self._replica_seconds = instruments.replica_seconds
@@ -240,7 +246,7 @@ class QuorumTracker:
             self._send_shares(pending, self._nodes, shares, ticket)
         if runs := pending.tally.take():
             self._answer(pending, runs)
-        if not self._expects_replies(pending):
+        if not self._keep_waiting(pending):
             return
         self.in_flight[pending] = self._view_number
         batch = pending.batch
@@ -271,37 +277,35 @@ class QuorumTracker:
             if self.failover_buckets:
                 for span in pending.batch.spans:
                     self.note_write(span.bucket.name)
-        # ``replaced`` is the primary for which a fallback stands in, or -1. ``sets`` is not a list of version
-        # sets, but a bit mask of the *replica sets* in which the reply counts (``quorum_rule.py``). A
-        # primary's reply counts among all nodes and among the primaries, and a fallback's only in the former.
-        for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
+        for position, (share_kind, number, replaced, quorum_mask, index) in enumerate(shares):
             if share_kind == _MISSING:
                 self._missed.store_hints(pending, nodes[number], index)
                 continue
             if share_kind == _SPARE:
                 has_spares = True
                 continue
-            if share_kind == _FORWARD and number == len(nodes):
-                # This number is no node, but stands for the protocol of a strongly consistent bucket. If that
-                # answers synchronously, it must not release the batch.
+            is_for_strong_bucket = share_kind == _FORWARD and number == len(nodes)
+            if is_for_strong_bucket:
+                # The protocol may answer synchronously, which must not release the batch.
                 pending.outstanding += 1
-                self._run_protocol(pending, index)
+                self._run_strong(pending, index)
                 pending.outstanding -= 1
                 continue
             if share_kind == _FORWARD and peers.is_silent(nodes[number]):
                 # Once a write is sent to a node that hangs, it cannot be retried elsewhere.
-                self.unanswered.leave_to_handlers(pending, index)
+                self.unanswered.withhold_forward(pending, index)
                 continue
             request = peers.next_request()
             pending.outstanding += 1
             if share_kind == _DISK:
                 self.requests[request] = ReplicaRequest(
-                    pending, share_kind, self._node, None, sets, index, now_ns
+                    pending, share_kind, self._node, None, quorum_mask, index, now_ns
                 )
                 sync = self._hint_sync if pending.is_fallback else self._sync
                 sync.wait(ticket, partial(self._on_disk, request))
                 continue
-            node, owner = nodes[number], None if replaced < 0 else nodes[replaced]
+            node = nodes[number]
+            owner = None if replaced < 0 else nodes[replaced]
             # If all nodes hold all keys, consecutive shares are equal, and their payload is encoded once. A
             # payload for a fallback is not shared, because a hint names its primary.
             if share_kind != last_kind or index != last_index or owner is not None:
@@ -309,7 +313,9 @@ class QuorumTracker:
                     pending, share_kind, index, owner, monotonic_ns(self._clock), self._layout
                 )
                 last_kind, last_index = share_kind, index
-            self.requests[request] = ReplicaRequest(pending, share_kind, node, owner, sets, index, now_ns)
+            self.requests[request] = ReplicaRequest(
+                pending, share_kind, node, owner, quorum_mask, index, now_ns
+            )
             if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
                 if self.selector is not None:
@@ -317,34 +323,56 @@ class QuorumTracker:
             elif share_kind == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if relayed and position in relayed:
-                packet, relayed_requests = encode_relay_request(
-                    pending, node, nodes, payload, relayed[position], self.requests, peers
-                )
-                if not peers.send(node, Kind.SPREAD, request, (packet,)):
-                    self.unanswered.abandon_unsent([request, *relayed_requests])
-            elif (
-                share_kind == _FORWARD
-                and pending.options is not None
-                and any(quorums := pending.options.packed())
-            ):
-                if not peers.send(node, Kind.FORWARD_QUORUMS, request, (quorums, payload)):
-                    self.unanswered.abandon_unsent([request])
-            elif not peers.send(node, _KINDS[share_kind], request, (payload,)):
-                self.unanswered.abandon_unsent([request])
+                self._send_through_relay(pending, request, node, nodes, payload, relayed[position])
+            else:
+                self._send_message(pending, request, node, share_kind, payload)
         if has_spares:
             self._defer_spare_reads(pending, nodes, shares)
 
+    def _send_message(
+        self, pending: PendingBatch, request: int, node: NodeId, share_kind: int, payload: bytes
+    ) -> None:
+        """Send one share to its node, and abandon its request if the link does not take it."""
+        if share_kind == _FORWARD and pending.options is not None and any(pending.options.packed()):
+            parts = pending.options.packed(), payload
+            is_queued = self._peers.send(node, Kind.FORWARD_QUORUMS, request, parts)
+        else:
+            is_queued = self._peers.send(node, _KINDS[share_kind], request, (payload,))
+        if not is_queued:
+            self.unanswered.abandon_unsent([request])
+
+    def _send_through_relay(
+        self,
+        pending: PendingBatch,
+        request: int,
+        relay: NodeId,
+        nodes: Sequence[NodeId],
+        payload: bytes,
+        others: list[Relayed],
+    ) -> None:
+        """Send a relay its own writes, and the shares of the ``others`` in its site."""
+        packet, relayed_requests = encode_spread(
+            pending, relay, nodes, payload, others, self.requests, self._peers
+        )
+        if not self._peers.send(relay, Kind.SPREAD, request, (packet,)):
+            self.unanswered.abandon_unsent([request, *relayed_requests])
+
     def _defer_spare_reads(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share]) -> None:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
-        near = [nodes[number] for kind, number, *_ in shares if kind == quorum.READ]
-        timeout_ns = max(map(self.near_hedge.timeout_ns, near), default=0)
-        # A share is (kind, node, replaced primary or -1, quorum mask, indices).
-        deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
-        if self.selector is not None:
-            has_fallback = max([owner for _, _, owner, _, _ in deferred]) >= 0
-            delays_ns = {node: self.near_hedge.timeout_ns(node) for node in near}
-            timeout_ns = self.selector.defer(pending, delays_ns, has_fallback)
-        pending.deferred = DeferredReads(pending.started_ns + timeout_ns, nodes, deferred)
+        delays_ns: dict[NodeId, int] = {}
+        deferred: list[Share] = []
+        has_fallback = False
+        for share_kind, number, replaced, quorum_mask, index in shares:
+            if share_kind == _READ:
+                delays_ns[nodes[number]] = self.near_hedge.timeout_ns(nodes[number])
+            elif share_kind == _SPARE:
+                deferred.append((_READ, number, replaced, quorum_mask, index))
+                has_fallback |= replaced >= 0
+        if self.selector is None:
+            delay_ns = max(delays_ns.values(), default=0)
+        else:
+            delay_ns = self.selector.defer(pending, delays_ns, has_fallback)
+        pending.deferred = DeferredReads(pending.started_ns + delay_ns, nodes, deferred)
 
     def send_deferred_reads(self, pending: PendingBatch) -> bool:
         """Send the deferred reads to the spare replicas, unless all operations are decided.
@@ -356,7 +384,7 @@ class QuorumTracker:
         if deferred is None or not pending.tally.waiting:
             return False
         # This counts a read once per spare replica, whether that is in another site or a nearby fallback.
-        self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
+        self._instruments.remote_reads.value += sum(len(index) // 4 for *_, index in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
         pending.outstanding += 1
         self._send_shares(pending, deferred.nodes, deferred.shares, 0)
@@ -382,15 +410,15 @@ class QuorumTracker:
         """Count the completed fsync of a local write as this node's acknowledgement, or as its failure."""
         if (request := self._pop_request(self._node, number)) is None:
             return
-        is_counted = None
+        counts_for = None
         if error is not None:
             request.pending.reasons.append(("this node", str(error)))
-            is_counted = bytes(len(request.index) // 4)
+            counts_for = bytes(len(request.index) // 4)
             if self.view.alone:
                 # In a single-node cluster, a quorum error would mislead, so the client gets the disk error.
                 failed = np.frombuffer(request.index, np.int32).tolist()
                 request.pending.batch.errors.update(dict.fromkeys(failed, error))
-        self.settle(request, is_counted)
+        self.settle(request, counts_for)
 
     def _on_sets(self, replies: Replies) -> None:
         """Count the acknowledgements of SETS and HINTED. A reply is empty if the node stored all sets."""
@@ -427,18 +455,18 @@ class QuorumTracker:
             pending = request.pending
             if pending.deferred is not None:
                 self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
-            is_counted = None
-            # For a direct read (``fetched``), an empty reply must be recorded too: the key is absent there.
-            if (payload := frame.payload) or pending.fetched is not None:
+            counts_for = None
+            # For a direct read (``reads/direct_reads.py``), an empty reply matters too: the key is absent.
+            if (payload := frame.payload) or pending.direct_reads is not None:
                 # Account for the reply's version sets. They may be much larger than the local ones, and stay
                 # in memory until the batch ends.
                 pending.size += len(payload)
                 self.bytes_held += len(payload)
-                is_counted = self.differences.merge_reply(request, payload, self.in_flight)
+                counts_for = self.differences.merge_reply(request, payload, self.in_flight)
             # Read repair skips fallbacks, which would store the repair as their own data.
             if request.owner is None:
                 pending.answered.append((node, request.index))
-            self.settle(request, is_counted)
+            self.settle(request, counts_for)
 
     def _on_answers(self, replies: Replies) -> None:
         """Handle the replies to FORWARD, which contain the results of the forwarded operations."""
@@ -449,7 +477,7 @@ class QuorumTracker:
             try:
                 self.take_answers(request.pending, node, request.index, frame.payload)
             except ProtocolError as error:
-                self.unanswered.give_up(request, str(error))
+                self.unanswered.fail_forward(request, str(error))
 
     def take_answers(self, pending: PendingBatch, node: NodeId, index: bytes, payload: bytes) -> None:
         """Copy the results from the operations' coordinator into the batch, and mark them as decided."""
@@ -478,18 +506,18 @@ class QuorumTracker:
         pending.outstanding += 1
         return array("i", sorted({*memoryview(index).cast("i").tolist()}.difference(misrouted))).tobytes()
 
-    def settle(self, request: ReplicaRequest, is_counted: bytes | None) -> None:
+    def settle(self, request: ReplicaRequest, counts_for: bytes | None) -> None:
         """Count the reply of a node or of the local disk, or its failure, towards the quorums.
 
         Args:
-            is_counted: One byte per operation, which is 0 if the reply does not count for it. None means that
-                it counts for all. This is unrelated to ``PendingBatch.is_counted``, which is about metrics.
+            counts_for: One byte per operation, which is 0 if the reply does not count for it. None means that
+                it counts for all.
         """
         pending = request.pending
         pending.outstanding -= 1
-        runs = pending.tally.settle(request.index, request.sets, is_counted)
+        runs = pending.tally.settle(request.index, request.quorum_mask, counts_for)
         # A near replica has failed, so there is no point in waiting for the hedge delay.
-        if is_counted is not None and pending.deferred is not None and 0 in is_counted:
+        if counts_for is not None and pending.deferred is not None and 0 in counts_for:
             self.send_deferred_reads(pending)
         self.decide(pending, runs)
 
@@ -500,21 +528,23 @@ class QuorumTracker:
         if runs:
             self._answer(pending, runs)
         # The batch is not in ``in_flight`` if it was released before, or if ``send`` is still sending it.
-        if self._expects_replies(pending) or self.in_flight.pop(pending, None) is None:
+        if self._keep_waiting(pending) or self.in_flight.pop(pending, None) is None:
             return
         self.bytes_held -= pending.size
         if pending.remote_sets:
             self.differences.repair(pending, self.view)
 
-    def _expects_replies(self, pending: PendingBatch) -> bool:
-        """Return True if more replies will come. This sends the deferred reads if they are still needed."""
-        return pending.outstanding > 0 or (pending.deferred is not None and self.send_deferred_reads(pending))
+    def _keep_waiting(self, pending: PendingBatch) -> bool:
+        """Send the deferred reads if nothing else can decide the batch. Returns True if replies are due."""
+        if pending.outstanding > 0:
+            return True
+        return pending.deferred is not None and self.send_deferred_reads(pending)
 
     def _answer(self, pending: PendingBatch, runs: list[int]) -> None:
         """Finalize the results and errors of decided runs, record the metrics, and deliver the runs."""
         tally = pending.tally
         missed = tally.missed
-        if pending.fetched is not None:
+        if pending.direct_reads is not None:
             self.differences.answer_direct(pending, runs)
         if missed:
             refusals.set_quorum_errors(pending, self.view, runs)
@@ -526,8 +556,9 @@ class QuorumTracker:
             and not self.differences.recompute_results(pending, runs, self.decide)
         ):
             return
-        # Record the metrics once, when all operations are decided. ``is_counted`` says that this was done.
-        if not tally.waiting and not pending.is_counted:
+        # Record the metrics once, when all operations that this node coordinates are decided. Forwarded ones
+        # are recorded by their own coordinators.
+        if not tally.waiting and not pending.has_recorded_metrics:
             seconds = (monotonic_ns(self._clock) - pending.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
             self._done.value += reads + writes - missed
@@ -537,8 +568,7 @@ class QuorumTracker:
                 self._read_seconds.observe(seconds, reads)
             if writes:
                 self._write_seconds.observe(seconds, writes)
-            # Any operations that remain were forwarded, and their coordinators record them.
-            pending.is_counted = True
+            pending.has_recorded_metrics = True
         self.deliver(pending, runs)
 
     def deliver(self, pending: PendingBatch, runs: list[int]) -> None:

@@ -56,6 +56,7 @@ class Readiness:
 
     def serves(self, properties: BucketProperties) -> bool:
         """Return True if enough replicas or fallbacks are up for every key, given a bucket's properties."""
+        # Buckets may share properties, so there is no name. It would matter only while a bucket's N changes.
         targets = self._batches.view.targets(properties.n)
         # Check both R and W (``[:2]``), and during rebalancing also the next replicas (``targets.also``).
         return targets.n > 0 and not any(
@@ -65,9 +66,10 @@ class Readiness:
         )
 
     def was_ready(self) -> bool:
-        """Return True if the quorums have ever been reachable. From then on, a missed quorum is an error.
+        """Return True if the quorums were reachable at this call or an earlier one.
 
-        Until then, the APIs tell clients that the node is still starting.
+        The node also calls this itself, when it starts and at each new view. Until it is True, the APIs
+        tell clients that the node is still starting. From then on, a missed quorum is an error.
         """
         self._was_ready = self._was_ready or self._has_quorums()
         return self._was_ready

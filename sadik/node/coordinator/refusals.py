@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -52,13 +52,17 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 
 _REASONS_MAX: Final = 16
+# The bits of a quorum mask that follow those named in ``kernels/reference/quorum.py``.
+_LOCAL_BIT: Final = 4
+_NEXT_LOCAL_BIT: Final = 5
+_FIRST_SITE_BIT: Final = 6
 _REPLICA_SETS: Final = {
     quorum.ALL: "replicas",
     quorum.PRIMARIES: "primaries",
     quorum.NEXT: "next replicas",
     quorum.NEXT_PRIMARIES: "next primaries",
-    quorum.NEXT_PRIMARIES << 1: "local replicas",
-    quorum.NEXT_PRIMARIES << 2: "next local replicas",
+    1 << _LOCAL_BIT: "local replicas",
+    1 << _NEXT_LOCAL_BIT: "next local replicas",
 }
 _REFUSAL_REASONS: Final = {
     replica.INVALID: "rejected the version set as invalid",
@@ -86,7 +90,7 @@ def _replica_set_name(set_bit: int, view: View) -> str:
     if set_bit in _REPLICA_SETS:
         return _REPLICA_SETS[set_bit]
     # Each site has two replica sets: its current replicas, and those after the rebalancing.
-    site = (set_bit.bit_length() - 1 - len(_REPLICA_SETS)) // 2
+    site = (set_bit.bit_length() - 1 - _FIRST_SITE_BIT) // 2
     return (
         f"replicas in site {view.site_names[site]}" if site < len(view.site_names) else "replicas of a site"
     )
@@ -147,7 +151,7 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
                 if is_whole or is_cold[index]:
                     leave(batch, index)
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
-    for index in range(batch.count if batch.writes else 0):
+    for index in range(batch.count):
         # ``Batch.latest`` must point to a write that stays in the batch.
         while latest[index] >= 0 and batch.routing[latest[index]] == columns.END:
             latest[index] = previous_write[latest[index]]
@@ -164,10 +168,9 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
     *sealed*: a conversion has copied its last changes.
     """
     for span in batch.spans:
-        is_resolved = is_from_clients and span.bucket.properties.resolver
-        # The two kinds with a context have the highest numbers, so this leaves the span unless all its
-        # operations have one. Those return the siblings to their client, and need no resolver.
-        if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
+        has_resolver = is_from_clients and span.bucket.properties.resolver
+        # Operations with a context return the siblings to their client, and need no resolver.
+        if has_resolver and not all(kind & columns.CONTEXTS for kind in batch.kinds[span.first : span.stop]):
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
         must_wait = span.bucket.is_paused if is_from_clients else span.bucket.is_sealed
@@ -207,6 +210,19 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     return failed
 
 
+class _Side(NamedTuple):
+    """A bucket's current replicas, or during rebalancing its next ones, of which writes also need a quorum.
+
+    Attributes:
+        reachable: For each primary, the node that is asked in its place: itself, a fallback or ``NO_NODE``.
+    """
+
+    targets: Targets
+    reachable: selection.Numbers
+    quorum_sizes: QuorumSizes
+    local: site_quorums.LocalQuorums | None
+
+
 def set_refusal_errors(
     batch: columns.Batch,
     routes: Routes,
@@ -216,22 +232,24 @@ def set_refusal_errors(
 ) -> int:
     """Set the errors of the operations that routing has rejected, and return their number.
 
-    A client's operation that must be relayed around a broken link is left to the command handlers instead.
+    A client's operation that must be relayed around a broken link is left to the command handlers instead,
+    unless it has an error already.
     """
     problem, view = health.write_error, routes.view
     refused = 0
     for span in batch.spans:
         bucket = span.bucket
-        targets, serving = view.targets(bucket.properties.n, bucket.name), routes.serving(bucket)
-        # During rebalancing, writes also need a quorum of the next replicas (``targets.also``).
-        replicas = [
-            (
+        targets = view.targets(bucket.properties.n, bucket.name)
+        # The sites that serve the bucket; None in a cluster with one site.
+        serving = routes.serving(bucket)
+        sides = [
+            _Side(
                 side_targets,
                 routes.reachable(bucket, side_targets),
                 quorum_sizes_of(bucket.properties, options, side_targets.n),
-                serving and serving.quorums[side],
+                None if serving is None else serving.quorums[number],
             )
-            for side, side_targets in enumerate((targets, targets.also))
+            for number, side_targets in enumerate((targets, targets.also))
             if side_targets
         ]
         for index in range(span.first, span.stop):
@@ -247,9 +265,8 @@ def set_refusal_errors(
             # The kernel gives no reason, so it is inferred. The first candidate is a lack of replicas: the
             # current ones, and for a write also the next ones. If there are enough, this node was asked to
             # coordinate and does not, either because it is degraded, or because the sender routes otherwise.
-            shortages = (
-                _quorum_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write]
-            )
+            needed_sides = sides if write else sides[:1]
+            shortages = (_quorum_shortage(side, partition, view, write=write) for side in needed_sides)
             batch.errors[index] = next(filter(None, shortages), None) or (
                 problem
                 if problem is not None and view.me in targets.primaries[partition]
@@ -261,21 +278,9 @@ def set_refusal_errors(
     return refused
 
 
-def _quorum_shortage(
-    targets: Targets,
-    reachable: selection.Numbers,
-    quorum_sizes: QuorumSizes,
-    local: site_quorums.LocalQuorums | None,
-    partition: int,
-    view: View,
-    *,
-    write: bool,
-) -> QuorumMissed | None:
-    """Return the error for an operation that has too few reachable replicas, or None if it has enough.
-
-    Args:
-        reachable: For each primary, the node that is asked in its place: itself, a fallback or ``NO_NODE``.
-    """
+def _quorum_shortage(side: _Side, partition: int, view: View, *, write: bool) -> QuorumMissed | None:
+    """Return the error for an operation that has too few reachable replicas, or None if it has enough."""
+    targets, reachable, quorum_sizes, local = side
     primaries, asked = targets.primaries[partition].tolist(), reachable[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
     if need == quorum.LOCAL:
@@ -285,15 +290,13 @@ def _quorum_shortage(
     # ``each`` is a negative number, and has been checked above.
     need = max(need, 1)
     live = sum(number != NO_NODE for number in asked)
-    live_primaries = sum(
-        primary == contacted != NO_NODE for primary, contacted in zip(primaries, asked, strict=True)
-    )
+    live_primaries = sum(primary == contacted for primary, contacted in zip(primaries, asked, strict=True))
     if live and live >= need and live_primaries >= need_primary:
         return None
     reasons = tuple(
         (str(view.nodes[primary]), "down")
         for primary, contacted in zip(primaries, asked, strict=True)
-        if primary not in (NO_NODE, contacted)
+        if primary != contacted
     )
     kind = "replicas"
     if live >= need and live_primaries < need_primary:
@@ -319,15 +322,17 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
     return None
 
 
-def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
+def retry_elsewhere(
+    batch: columns.Batch, indices: bytes | Sequence[int], routes: Routes, node: NodeId
+) -> None:
     """Give AGAIN to the operations that ``node`` refused to coordinate, if another replica can do so.
 
     Only errors that certainly had no effect qualify, because any other write could apply twice.
 
     Args:
-        index: The indices of the operations that ``node`` was to coordinate, as a list or as packed int32.
+        indices: The operations that ``node`` was to coordinate, as a list or as packed int32.
     """
-    asked = memoryview(index).cast("i") if isinstance(index, bytes) else index
+    asked = memoryview(indices).cast("i") if isinstance(indices, bytes) else indices
     refused = [i for i in asked if i in batch.errors and may_retry_elsewhere(batch.errors[i])]
     # Only the leader can run an operation on a strongly consistent bucket.
     strong = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_strong]
@@ -381,13 +386,14 @@ def set_quorum_errors(pending: PendingBatch, view: View, runs: Sequence[int]) ->
 
 
 def set_forwarded_errors(
-    batch: columns.Batch, index: bytes, wanted: bytes, failures: bytes, node: NodeId
+    batch: columns.Batch, indices: bytes, wanted: bytes, failures: bytes, node: NodeId
 ) -> list[int]:
     """Copy the errors in a coordinator's reply to the forwarded operations.
 
     Args:
-        index: The packed indices of the forwarded operations.
+        indices: The packed indices of the forwarded operations.
         wanted: One byte for each of them, which is 0 if it is already decided and must not change.
+        failures: The reply's encoded errors. Only a reply that has some is passed here.
     Returns:
         The indices of the operations that the coordinator has rejected as misrouted.
     Raises:
@@ -395,7 +401,7 @@ def set_forwarded_errors(
     """
     errors = decode_failures(failures, node)
     misrouted = []
-    for position, i in enumerate(np.frombuffer(index, np.int32).tolist()):
+    for position, i in enumerate(np.frombuffer(indices, np.int32).tolist()):
         if wanted[position] and batch.status[i] == columns.FAILED:
             error = batch.errors[i] = errors.get(position) or Unavailable(
                 f"node {node} failed without a reason; may have been applied", maybe_applied=True
@@ -417,7 +423,7 @@ def encode_failures(errors: Mapping[int, SadikError], first: int, stop: int) -> 
 
 
 def decode_failures(payload: bytes, sender: NodeId) -> dict[int, SadikError]:
-    """Decode the result of ``encode_failures``: the errors by the position of their operation.
+    """Decode a nonempty result of ``encode_failures``: the errors by the position of their operation.
 
     Raises:
         ProtocolError: The payload is not a list of failures.

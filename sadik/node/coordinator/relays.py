@@ -49,46 +49,50 @@ class RelayedSets(Packed, array_like=True, frozen=True):
     positions: bytes
 
 
-class RelayRequest(Packed, array_like=True, frozen=True):
+class SpreadMessage(Packed, array_like=True, frozen=True):
     """SPREAD: version sets for the receiver, which relays some of them to other nodes."""
 
     packet: bytes
     others: tuple[RelayedSets, ...]
 
 
-class ForwardedSets(Packed, array_like=True, frozen=True):
+class PassedMessage(Packed, array_like=True, frozen=True):
     """PASSED: version sets that a relay forwards on behalf of the coordinator ``origin``."""
 
     origin: str
     packet: bytes
 
 
-def encode_relay_request(
+def encode_spread(
     pending: PendingBatch,
-    node: NodeId,
+    relay: NodeId,
     nodes: Sequence[NodeId],
     packet: bytes,
     others: Sequence[Relayed],
     requests: dict[int, ReplicaRequest],
     peers: Peers,
 ) -> tuple[bytes, list[int]]:
-    """Build a SPREAD message for the relay ``node``, and register a request for each replica behind it.
+    """Build a SPREAD message for a relay, and register a request for each replica behind it.
 
     Args:
+        nodes: Maps the node numbers in ``others`` to nodes.
         packet: The encoded version sets for the relay itself, which include those of ``others``.
         requests: The coordinator's outstanding requests, to which this adds.
     Returns:
         The payload, and the numbers of the new requests.
     """
     relayed: list[RelayedSets] = []
-    for (share_kind, number, _, sets, index), positions in others:
-        request = peers.next_request()
+    for share, positions in others:
+        share_kind, number, _, quorum_mask, index = share
+        request, node = peers.next_request(), nodes[number]
+        # Only writes to primaries are relayed, so the node replaces no other.
+        owner = None
         pending.outstanding += 1
         requests[request] = ReplicaRequest(
-            pending, share_kind, nodes[number], None, sets, index, pending.started_ns, node
+            pending, share_kind, node, owner, quorum_mask, index, pending.started_ns, relay
         )
-        relayed.append(RelayedSets(nodes[number], request, positions))
-    return encode(RelayRequest(packet, tuple(relayed))), [sets_for_node.request for sets_for_node in relayed]
+        relayed.append(RelayedSets(node, request, positions))
+    return encode(SpreadMessage(packet, tuple(relayed))), [sets_for_node.request for sets_for_node in relayed]
 
 
 class Relays:
@@ -139,6 +143,7 @@ class Relays:
             indices = np.flatnonzero(wanted & is_new).astype(np.int32)
             if len(indices):
                 # No reply is awaited. If this is lost, the sender still has its own hints for that replica.
+                # With the reason HINT, the receiver would wait for an fsync before its unused reply.
                 packet = packets.pass_sets(batch, indices.tobytes(), READ_REPAIR)
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (packet,), BULK)
 
@@ -147,31 +152,30 @@ class Relays:
         local_sets: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
-                relay_request = decoded(frame.payload, RelayRequest)
-                batch, _, _, _ = packets.decode_sets([relay_request.packet])
+                spread = decoded(frame.payload, SpreadMessage)
+                batch, _, _, _ = packets.decode_sets([spread.packet])
                 others = [
-                    (target, packets.pass_sets(batch, target.positions, WRITE))
-                    for target in relay_request.others
+                    (target, packets.pass_sets(batch, target.positions, WRITE)) for target in spread.others
                 ]
             except (ProtocolError, ValueError) as error:
                 log.warning(
                     "node %s sent a malformed request to relay writes within this site: %s", node, error
                 )
                 continue
-            local_sets.append((node, Frame(Kind.SETS, frame.request, relay_request.packet)))
+            local_sets.append((node, Frame(Kind.SETS, frame.request, spread.packet)))
             for target, packet in others:
-                payload = encode(ForwardedSets(node, packet))
+                payload = encode(PassedMessage(node, packet))
                 if not self._peers.send(NodeId(target.node), Kind.PASSED, target.request, (payload,)):
                     self._peers.send(node, Kind.SPREAD | REPLY, target.request, (b"",))
         if local_sets:
             self._merge_sets(local_sets)
 
     def _on_passed(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
-        """Merge relayed version sets as a SETS message from their coordinator, which so gets the reply."""
+        """Merge relayed version sets as if their coordinator had sent them, so that the reply goes to it."""
         unwrapped: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
-                passed = decoded(frame.payload, ForwardedSets)
+                passed = decoded(frame.payload, PassedMessage)
             except ProtocolError as error:
                 log.warning("node %s relayed malformed version sets: %s", node, error)
                 continue

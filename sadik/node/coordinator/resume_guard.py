@@ -11,9 +11,11 @@ timer ticks sends each peer a probe (``PROBE``), and:
   since its links may have stalled.
 
 A *pause* is a stall of the whole process, such as SIGSTOP, and has nothing to do with paused buckets. A peer
-is *confirmed* once none of its requests from before the latest probe can still arrive.
+is *confirmed* once none of its requests from before the latest probe can still arrive. As an exception, a
+linked peer is also confirmed if its probe fails or times out, so that a hung peer cannot block this node.
 
-The client APIs call ``hold_if_needed`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``.
+The client APIs call ``hold_if_needed`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``. A request
+may be the first event after a pause, so each of these looks for one first, and may send the probes.
 """
 
 from __future__ import annotations
@@ -130,8 +132,8 @@ class ResumeGuard:
     def _detect_pause(self) -> None:
         """Start holding client input, and probe the peers, if the last tick is too long ago."""
         now_ns = self._now_ns()
-        # This is the same test as for a client that has given up, so a single node never detects a pause.
-        if self._ticked_ns is not None and self.is_timeout(now_ns - self._ticked_ns):
+        # A single node ignores pauses, because its clients cannot have retried at another node.
+        if self._ticked_ns is not None and now_ns - self._ticked_ns > STALL_NS and not self._batches.is_alone:
             # A pause of over half the peer timeout may have let the other sites take this node for down.
             is_long = 2 * (now_ns - self._ticked_ns) > self._timeout_ms * 1_000_000
             self._awaits_all |= is_long and len(self._batches.view.site_names) > 1

@@ -5,27 +5,36 @@ the demoted nodes. It has three kinds of readers:
 
 - ``batches.py`` passes ``Routes.table`` to the quorum kernel, which routes the operations of the fast path.
 - The command router (``features/transactions/routes.py``) reads ``update_coordinators`` and ``serving``.
-- ``Routing``, at the end of this file, looks up single keys.
+- ``key_routing.py`` looks up single keys.
 
 ``routing_inputs.py`` chooses the coordinator of *updates* (read-modify-writes), and ``quorums/selection.py``
 makes all other choices. Arrays have one row per partition, and hold node numbers (``members/view.py``).
 
 Terms:
 
-- A *demoted* node is still a replica, but has lost the coordination of its keys (``health.py``).
-- An *indirect* node is running, but this node has no link to it. Its commands are *relayed* through a peer.
+- A *rule* (``RoutingRule``) has all that a bucket contributes to routing. ``is_local`` stands for
+  ``w=local``, and ``is_anywhere`` for ``updates=anywhere``, which lets any replica coordinate an update.
 - The *serving site* of a partition runs all its commands, for a bucket with ``w=local`` or a ``home``. It is
-  a *fallback site* if it serves in place of a site that is down.
+  a *fallback site* if it serves in place of a site that is down, until a *failback* returns the keys. This
+  node's site has the number 0.
+- A *witness* is a remote replica that votes in the local quorum of a site with an even number of replicas.
 - During rebalancing a partition has two *sides*: its current replicas, and the next ones (``Targets.also``).
-- A *rule* (``RoutingRule``) has all that a bucket contributes to routing. Its ``is_local`` stands for
-  ``w=local``, and it has ``ranks`` only if one site serves each key. This node's site has the number 0.
 
-Invariants:
+Nodes that are not fully usable:
 
-- During a coordinator change, a node starts an update only if it is the key's coordinator under both the old
-  and the new inputs (``Routes.earlier``). So the old and the new coordinator do not overlap.
-- Tables are cached for the life of a ``Routes``. A cache key must contain every bucket property on which the
-  table depends.
+| name | the node | effect on routing |
+|---|---|---|
+| ``inputs.demoted`` | has lost its keys to a takeover | coordinates updates only as a last resort |
+| ``avoided`` | is a demoted peer, or degraded | coordinates other commands only as a last resort |
+| ``inputs.missing`` | is down, but not demoted yet | the updates of its keys wait |
+| ``indirect`` | is running, but has no link to this node | its commands are *relayed* through a peer |
+| ``refilling`` | is copying lost data back | reads need one more reply |
+| ``inputs.unfit`` | refuses writes, or is catching up | its site serves last |
+| ``failback.stale`` | may lack writes of a fallback site | quorums span both sites, among the ``voters`` |
+| ``failback.bypassed`` | is stale, and the failback is not over | its site serves after the healthy ones |
+
+Invariant: during a coordinator change, a node starts an update only if it is the key's coordinator under both
+the old and the new inputs (``Routes.earlier``). So the old and the new coordinator do not overlap.
 """
 
 from __future__ import annotations
@@ -92,22 +101,37 @@ class UpdateCoordinators(NamedTuple):
 class Routes:
     """An immutable snapshot of this node's routing state, which caches the tables derived from it.
 
+    A cluster with several sites has two instances. The published one serves most buckets, and its
+    ``site_routes`` serve those with ``w=local``, on which only the nodes of one site agree. Both have their
+    own ``inputs``, demotions and caches, and all fields are valid in both unless stated below. A method that
+    takes a bucket may be called on the published one: it picks the instance with ``for_bucket``.
+
+    Tables are cached for the life of an instance, so a cache key must have all that its value takes from the
+    bucket. The rules stand for its N (``targets``) and its routing mode:
+
+    | cache | key | of the quorum sizes, the value depends on |
+    |---|---|---|
+    | ``_serving`` | the rule, and whether R is the default | that alone |
+    | ``_update_coordinators`` | all rules (``_rules``) | none: with ``w=local``, R does not affect relaying |
+    | ``_for_clients`` | the rule | none |
+    | ``_direct`` | all rules, R, W and PR | those |
+    | ``_tables`` | all rules, R and W, and a ranking | R and W; the kernel gets PR and PW with each batch |
+
     Attributes:
         inputs: The current cluster state.
         earlier: The inputs since the last ones that all nodes have confirmed. This node starts an update only
             if it coordinates the key under all of them, so that no key has two coordinators.
-        avoided: The nodes that get reads and blind writes only if no other replica can take them.
+        avoided, refilling: See the table at the top.
         holds_updates: This node starts no updates, for example because it is about to be demoted.
         disagreeing: The nodes with a different layout or bucket modes. An update could loop among them.
         epochs: The takeover epoch of each node, which is odd if it is demoted (``takeover/messages.py``).
         tag: A number that is equal on two nodes if they have the same takeover view.
-        refilling: The nodes that respond, but have lost their data and are copying it back.
         unreached: While some node is refilling, the number of nodes that do not respond.
-        site: The routes of buckets with ``w=local``, on which only the nodes of one site agree. None in a
-            cluster with one site.
-        responsive: In ``site``, while some node is down or unfit: the nodes that answer reads.
-        has_run_anti_entropy: This node has run anti-entropy with all live replicas since the set of available
-            nodes last changed.
+        site_routes: None in a cluster with one site, and in the site's instance itself.
+        responsive: Only in the site's instance, during an outage: the nodes that answer reads. It is empty
+            while no node is down or unfit.
+        has_run_anti_entropy: Only in the site's instance: this node has run anti-entropy with all live
+            replicas since the set of available nodes last changed.
     """
 
     inputs: RoutingInputs
@@ -140,20 +164,18 @@ class Routes:
 
     @property
     def is_changing_coordinators(self) -> bool:
-        """Whether some keys may be changing their coordinator."""
-        return bool(
-            self.earlier
-            or (self.site_routes and (self.site_routes.earlier or self.site_routes.inputs.failbacks))
-        )
+        """Some keys may be moving to another coordinator, by a takeover or a failback."""
+        site = self.site_routes
+        return bool(self.earlier or (site and (site.earlier or site.inputs.failbacks)))
 
     def for_bucket(self, bucket: Bucket) -> Routes:
-        """Return the routes that apply to a bucket: ``site`` if it has ``w=local``, or else ``self``."""
+        """Return the routes that apply to a bucket: ``site_routes`` with ``w=local``, or else ``self``."""
         if self.site_routes is None or (mode := self.inputs.modes.get(bucket.name)) is None:
             return self
         return self.site_routes if mode.is_local else self
 
     def lagging(self, bucket: Bucket) -> frozenset[NodeId]:
-        """Return the demoted or stale nodes, which serve whole partitions only as a last resort."""
+        """Return the avoided and bypassed nodes, which serve whole partitions only as a last resort."""
         routes = self.for_bucket(bucket)
         return routes.avoided | routes.inputs.failbacks.get(bucket.name, FailbackState()).bypassed
 
@@ -193,47 +215,75 @@ class Routes:
 
     def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
         """Compute ``serving``. ``reads_majority`` is True for a bucket with the default R."""
-        inputs, targets, quorums, sites = self.inputs, rule.targets, [], []
-        # The nodes of a site agree on these ranks, so that they all choose the same witness.
-        ranks = (self.site_routes or self).inputs.ranks()
-        # Only majorities of primaries are sure to intersect. If broken links cut this node off from one, a
-        # peer that reaches it runs the commands. The loop has the same rule for ``w=local``.
-        is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
-        for side in filter(None, (targets, targets.also)):
-            if rule.ranks:
-                chosen = inputs.coordinators(rule._replace(targets=side))
-            else:
-                chosen = selection.coordinators(side, self.avoided)
-            sites.append(selection.sites_of(side, chosen))
-            local = site_quorums.local_quorums(side, sites[-1], ranks, self.refilling)
-            if rule.failback.stale and side.n:
-                # A site is catching up. It and its fallback site may each have writes that the other lacks.
-                local = site_quorums.joint_quorums(
-                    side, local, rule.ranks, rule.failback.stale, rule.failback.voters
-                )
-            quorums.append(local)
-            if rule.is_local:
-                # Relay instead of letting another node vote for a primary that is running but indirect. That
-                # sloppy quorum would miss the writes that the primary takes for other nodes.
+        sites_by_side = [self._sites_of(rule, side) for side in _sides(rule.targets)]
+        quorums = [
+            self._write_quorums(rule, side, sites)
+            for side, sites in zip(_sides(rule.targets), sites_by_side, strict=True)
+        ]
+        sites, current = sites_by_side[0], quorums[0]
+        is_relayed = self._relayed_partitions(rule, reads_majority, sites, quorums)
+        if not rule.has_serving_site:
+            return ServingSites(None, quorums, is_relayed, reads=current)
+        reads, needs_anti_entropy = self._read_quorums(rule, sites, current)
+        return ServingSites(sites, quorums, is_relayed, reads, needs_anti_entropy)
+
+    def _sites_of(self, rule: RoutingRule, side: Targets) -> Integers:
+        """Return the site of each partition's coordinator, among one side's replicas."""
+        if rule.has_serving_site:
+            return selection.sites_of(side, self.inputs.coordinators(rule._replace(targets=side)))
+        return selection.sites_of(side, selection.coordinators(side, self.avoided))
+
+    def _write_quorums(self, rule: RoutingRule, side: Targets, sites: Integers) -> LocalQuorums:
+        """Return the ``local`` quorum of each partition in its site, among one side's replicas."""
+        # The nodes of a site agree on the site's inputs, so they all choose the same witness.
+        witness_ranks = (self.site_routes or self).inputs.site_ranks()
+        local = site_quorums.local_quorums(side, sites, witness_ranks, self.refilling)
+        if rule.failback.stale and side.n:
+            # A site is catching up. It and its fallback site may each have writes that the other lacks.
+            return site_quorums.joint_quorums(
+                side, local, rule.ranks, rule.failback.stale, rule.failback.voters
+            )
+        return local
+
+    def _relayed_partitions(
+        self, rule: RoutingRule, reads_majority: bool, sites: Integers, quorums: list[LocalQuorums]
+    ) -> Mask:
+        """Return the partitions whose commands a peer must run, because this node lacks links.
+
+        Only quorums of primaries are sure to intersect. If another node voted in place of an indirect
+        primary, that sloppy quorum would miss the writes that the primary takes for other coordinators.
+        """
+        targets = rule.targets
+        is_relayed = np.zeros(len(sites), np.bool_)
+        if rule.is_local:
+            for side, local in zip(_sides(targets), quorums, strict=True):
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
-        if not rule.ranks:
-            # The bucket has neither ``w=local`` nor a home, so any site may serve it.
-            return ServingSites(None, quorums, is_relayed, quorums[0])
-        # Relay the commands if this node has no link to any primary in the serving site.
-        is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
-        # ``responsive`` is empty while all nodes are healthy. Reads then use the same quorums as writes.
-        if not (rule.is_local and self.responsive and targets.n):
-            return ServingSites(sites[0], quorums, is_relayed, quorums[0])
-        # During an outage, a quorum that may miss acknowledged writes is widened to all responsive primaries.
-        # A fallback site, for example, may not have received the last writes of the site that is down. After
-        # anti-entropy this node has them, but only in its own partitions. Every local read of those includes
-        # its copy, so they can return to the usual quorum.
-        is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
+        elif reads_majority:
+            is_relayed |= self._lacks_majority(targets)
+        if rule.has_serving_site:
+            # This node may have no link to any primary in the serving site.
+            is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites)) != sites
+        return is_relayed
+
+    def _read_quorums(
+        self, rule: RoutingRule, sites: Integers, usual: LocalQuorums
+    ) -> tuple[LocalQuorums, bool]:
+        """Return ``reads`` and ``needs_anti_entropy`` of ``ServingSites``, given the quorums of writes.
+
+        During an outage, a quorum that may miss acknowledged writes is widened to all responsive primaries. A
+        fallback site, for example, may not have received the last writes of the site that is down. After
+        anti-entropy this node has them, but only in its own partitions. Every local read of those includes
+        its copy, so they can return to the usual quorum.
+        """
+        targets, has_outage = rule.targets, bool(self.responsive)
+        if not (rule.is_local and has_outage and targets.n):
+            return usual, False
+        is_own = (targets.primaries == targets.me).any(axis=1) & (sites == 0)
         is_current = is_own & self.has_run_anti_entropy
-        rows = site_quorums.is_fallback_quorum(targets, quorums[0], sites[0], rule.ranks) & ~is_current
-        reads = site_quorums.all_voters(targets, quorums[0], self.responsive, rows)
-        return ServingSites(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
+        is_widened = site_quorums.is_fallback_quorum(targets, usual, sites, rule.ranks) & ~is_current
+        reads = site_quorums.all_voters(targets, usual, self.responsive, is_widened)
+        return reads, bool((is_widened & is_own).any())
 
     def local_quorums(self, bucket: Bucket) -> LocalQuorums | None:
         """The ``local`` quorums of a bucket's reads; None in a cluster with one site."""
@@ -242,7 +292,12 @@ class Routes:
     def coordinators(
         self, bucket: Bucket, refusers: Collection[NodeId] = (), ranking: tuple[NodeId, ...] = ()
     ) -> Numbers:
-        """Return the coordinators of reads and blind writes; ``NO_NODE`` where they must be relayed."""
+        """Return the coordinators of reads and blind writes; ``NO_NODE`` where they must be relayed.
+
+        Args:
+            refusers: Nodes that have already refused the request. They are avoided too.
+            ranking: A policy's preferred nodes.
+        """
         targets, serving = self.view.targets(bucket.properties.n, bucket.name), self.serving(bucket)
         avoided = self.for_bucket(bucket).avoided.union(refusers)
         if serving is None:
@@ -268,39 +323,48 @@ class Routes:
             return routes.update_coordinators(bucket)
         rules = self._rules(bucket)
         if rules not in self._update_coordinators:
-            view, rule = self.view, rules[0]
-            chosen = self.inputs.coordinators(rule)
-            # This node's own partitions wait, unless it also coordinated them under all earlier inputs.
-            is_stable = np.full(len(chosen), not (self.holds_updates or rule.failback.is_contested))
-            for old_inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
-                # Being the coordinator before is not enough if the bucket has just left ``updates=anywhere``,
-                # or has changed to or from ``w=local``. Other nodes may then still be running updates of the
-                # same keys under the old mode.
-                is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
-                is_stable &= (old_inputs.coordinators(old_rule) == old_inputs.view.me) & is_alike
-            waits = (chosen == view.me) & ~is_stable
-            relays, missing, indirect = np.full_like(chosen, NO_NODE), self.inputs.missing, self.indirect
-            if missing or indirect:
-                # A missing node is down but not demoted yet, so it is still the coordinator of its keys.
-                # Updates also wait if this node has no link to their coordinator, or to a quorum.
-                serving = self.serving(bucket) if rule.is_local else None
-                waits |= (chosen == view.me) & (
-                    serving.is_relayed if serving else self._lacks_majority(rule.targets)
-                )
-                # With ``w=local`` and no home, each site has its own coordinator for a key. A relay in
-                # another site would pass the update to that one.
-                within_site = rule.is_local and not rule.has_home
-                for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)).tolist():
-                    links = self.inputs.topology.links(view)
-                    relays[chosen == number] = selection.update_relay(
-                        rule.targets, links, number, self.avoided, within_site=within_site
-                    )
-                is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | indirect)))
-                waits |= is_unlinked
-                linked = self.inputs.linked()
-                chosen = np.where(is_unlinked, linked.coordinators(linked.rule(bucket)), chosen)
-            self._update_coordinators[rules] = UpdateCoordinators(chosen, waits, relays)
+            chosen = self.inputs.coordinators(rules[0])
+            waits = (chosen == self.view.me) & ~self._may_start_updates(rules)
+            coordinators = UpdateCoordinators(chosen, waits, relays=np.full_like(chosen, NO_NODE))
+            if self.inputs.missing or self.indirect:
+                coordinators = self._with_broken_links(bucket, rules[0], coordinators)
+            self._update_coordinators[rules] = coordinators
         return self._update_coordinators[rules]
+
+    def _may_start_updates(self, rules: tuple[RoutingRule, ...]) -> Mask:
+        """Return the partitions in which no other node can still be running updates under earlier inputs."""
+        rule, *old_rules = rules
+        # A failback is *contested* while a bypassed node may still be coordinating.
+        is_held = self.holds_updates or rule.failback.is_contested
+        may_start = np.full(len(rule.targets.primaries), not is_held)
+        for old_inputs, old_rule in zip(self.earlier, old_rules, strict=True):
+            may_start &= old_inputs.coordinators(old_rule) == old_inputs.view.me
+            # Under these old modes, other nodes were running updates of the same keys besides this one.
+            has_left_anywhere = old_rule.is_anywhere and not rule.is_anywhere
+            if has_left_anywhere or old_rule.is_local != rule.is_local:
+                may_start[:] = False
+        return may_start
+
+    def _with_broken_links(
+        self, bucket: Bucket, rule: RoutingRule, usual: UpdateCoordinators
+    ) -> UpdateCoordinators:
+        """Let updates wait, or find them a relay, where this node lacks a link to a coordinator or quorum."""
+        view, chosen, missing = self.view, usual.chosen, self.inputs.missing
+        serving = self.serving(bucket) if rule.is_local else None
+        lacks_quorum = serving.is_relayed if serving else self._lacks_majority(rule.targets)
+        is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | self.indirect)))
+        waits = usual.waits | is_unlinked | ((chosen == view.me) & lacks_quorum)
+        # With ``w=local`` and no home, each site has its own coordinator for a key. A relay in another site
+        # would pass the update to that one.
+        within_site = rule.is_local and not rule.has_home
+        relays = usual.relays.copy()
+        for number in np.flatnonzero(mask_of(view.nodes, self.indirect - missing)).tolist():
+            relays[chosen == number] = selection.update_relay(
+                rule.targets, self.inputs.topology.links(view), number, self.avoided, within_site=within_site
+            )
+        linked = self.inputs.without_unlinked()
+        best_linked = linked.coordinators(linked.rule(bucket))
+        return UpdateCoordinators(np.where(is_unlinked, best_linked, chosen), waits, relays)
 
     def _lacks_majority(self, targets: Targets) -> Mask:
         """Return the partitions in which a primary is indirect, and no majority of the primaries is linked.
@@ -309,11 +373,10 @@ class Routes:
         formed a majority with others. During rebalancing, it is enough that one side lacks its majority.
         """
         is_indirect = mask_of(self.view.nodes, self.indirect)
-        sides = filter(None, (targets, targets.also))
-        needs = [
-            is_indirect[side.primaries].any(axis=1) & (side.live_primaries <= side.n // 2) for side in sides
-        ]
-        return needs[0] | needs[-1]
+        lacks_majority = np.zeros(len(targets.primaries), np.bool_)
+        for side in _sides(targets):
+            lacks_majority |= is_indirect[side.primaries].any(axis=1) & (side.live_primaries <= side.n // 2)
+        return lacks_majority
 
     def reachable(self, bucket: Bucket, targets: Targets) -> Numbers:
         """Return the node to contact for each primary: itself or its fallback (``selection.reachable``).
@@ -362,33 +425,47 @@ class Routes:
         if key not in self._tables:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
-            view, targets, updaters = self.view, rules[0].targets, None
-            also, serving = targets.also, self.serving(bucket)
-            writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
-            if writes_back or (serving is not None and serving.needs_anti_entropy):
-                # Use the slow path: only handlers write back, and give every update its own read quorum. The
-                # kernel returns an update with the status AGAIN if its entry in ``updaters`` is NO_NODE.
-                # Without ``updaters``, it routes updates like blind writes.
-                updaters = np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
-            elif not (rules[0].is_anywhere or view.alone):
-                chosen, waits, _ = self.update_coordinators(bucket)
-                updaters = np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
-            # ``kernels/reference/quorum.py`` documents the arguments.
-            self._tables[key] = quorum.Table(
-                targets.n,
-                view.me,
-                len(view.nodes),
-                view.partition_bits,
-                targets.primaries.tobytes(),
-                self.reachable(bucket, targets).tobytes(),
-                self.coordinators(bucket, ranking=ranking).tobytes(),
-                also.n if also else 0,
-                also.primaries.tobytes() if also else None,
-                self.reachable(bucket, also).tobytes() if also else None,
-                bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
-                updaters,
-                serving.quorums[0].packed() if serving else None,
-                serving.quorums[1].packed() if serving and also else None,
-                serving.reads.packed() if serving else None,
-            )
+            self._tables[key] = self._build_table(bucket, rules[0], ranking)
         return self._tables[key]
+
+    def _build_table(self, bucket: Bucket, rule: RoutingRule, ranking: tuple[NodeId, ...]) -> quorum.Table:
+        """Pack the routes of a bucket. ``kernels/reference/quorum.py`` documents the arguments."""
+        view, targets, also = self.view, rule.targets, rule.targets.also
+        serving = self.serving(bucket)
+        return quorum.Table(
+            n=targets.n,
+            me=view.me,
+            nodes=len(view.nodes),
+            partition_bits=view.partition_bits,
+            primaries=targets.primaries.tobytes(),
+            reachable=self.reachable(bucket, targets).tobytes(),
+            coordinators=self.coordinators(bucket, ranking=ranking).tobytes(),
+            next_n=also.n if also else 0,
+            next_primaries=also.primaries.tobytes() if also else None,
+            next_reachable=self.reachable(bucket, also).tobytes() if also else None,
+            sites=bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
+            updaters=self._updaters(bucket, rule, serving),
+            local=serving.quorums[0].packed() if serving else None,
+            next_local=serving.quorums[1].packed() if serving and also else None,
+            read_local=serving.reads.packed() if serving else None,
+        )
+
+    def _updaters(self, bucket: Bucket, rule: RoutingRule, serving: ServingSites | None) -> bytes | None:
+        """Return the packed coordinators of updates for the kernel; None to route them like blind writes.
+
+        Where the entry is ``NO_NODE``, the kernel leaves updates to the command handlers.
+        """
+        targets = rule.targets
+        writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
+        if writes_back or (serving is not None and serving.needs_anti_entropy):
+            # Only handlers write back, and give every update its own read quorum.
+            return np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
+        if rule.is_anywhere or self.view.alone:
+            return None
+        chosen, waits, _ = self.update_coordinators(bucket)
+        return np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
+
+
+def _sides(targets: Targets) -> list[Targets]:
+    """Return the current replicas, followed by the next ones during rebalancing."""
+    return [targets] if targets.also is None else [targets, targets.also]

@@ -4,7 +4,7 @@ Any replica can coordinate a read or a blind write. An *update* (read-modify-wri
 because clients act on its result: a client that gets 1 from INCR sets the expiry, and one that gets 0 from
 SETNX does not hold the lock. So all nodes send a key's updates to its first primary that is not demoted,
 which serializes them. With ``updates=one``, one node gets the updates of all keys, as long as each node holds
-all keys.
+all keys. ``RoutingInputs._best`` has the whole order of preference, with sites and broken links.
 
 In a cluster with several sites, two bucket properties tie all commands on a key to one site:
 
@@ -18,14 +18,16 @@ In a cluster with several sites, two bucket properties tie all commands on a key
 computes one node per partition. ``routing.py`` builds the routing tables from that. Arrays have one row per
 partition, and hold node numbers (``members/view.py``).
 
-Invariant: nodes that agree on the inputs choose the same primary for a key. So the choice must not depend on
-measured latencies, or on a replica selection policy.
+Invariant: nodes with the same knowledge of the cluster choose the same primary for a key. So the choice must
+not depend on a node's own measurements or links, or on a replica selection policy. The exception is
+``w=local`` without a home, where only the nodes of one site choose alike. ``RoutingInputs`` says how each
+input gets to be the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
@@ -36,6 +38,11 @@ from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket
 from sadik.node.quorums import selection
 from sadik.node.quorums.selection import Mask, Numbers, mask_of
+
+# The handicaps of ``selection.serving_primaries``. The lowest one wins.
+_HEALTHY: Final = 0
+_BYPASSED: Final = 1
+_UNFIT: Final = 2
 
 
 class RoutingMode(NamedTuple):
@@ -60,10 +67,12 @@ def mode_of(bucket: Bucket) -> RoutingMode | None:
 class FailbackState(NamedTuple):
     """The failback state of a ``w=local`` bucket while a site catches up (``node/takeover``).
 
+    While a site is down, the next one serves its keys as their *fallback site*. The *failback* returns them.
+
     Attributes:
         stale: The primaries that may lack writes which a fallback site has acknowledged in their place.
-        bypassed: The stale primaries whose keys are still served by the next site.
-        voters: The nodes that respond and accept writes.
+        bypassed: Those of ``stale`` whose keys the fallback site still serves.
+        voters: The nodes that respond and accept writes. They affect the quorums, but not the coordinator.
         is_contested: A bypassed node may still be coordinating, so updates wait.
     """
 
@@ -79,7 +88,7 @@ class RoutingRule(NamedTuple):
     Attributes:
         sole_coordinator: With ``updates=one``, the number of the node that coordinates all keys, or None.
         is_anywhere: Any replica may coordinate an update.
-        ranks: The rank of each node's site (lowest first) if one site serves each key; otherwise empty.
+        ranks: The rank of each node's site (lowest first); empty unless ``has_serving_site``.
         is_local: The bucket has ``w=local``, so a site keeps serving even if all its primaries are demoted.
         has_home: The bucket has a home site, so all sites compute the same ``ranks``.
     """
@@ -91,6 +100,11 @@ class RoutingRule(NamedTuple):
     is_local: bool = False
     has_home: bool = False
     failback: FailbackState = FailbackState()
+
+    @property
+    def has_serving_site(self) -> bool:
+        """One site runs all commands on each key, because of ``w=local`` or a home."""
+        return bool(self.ranks)
 
 
 class Topology(NamedTuple):
@@ -120,12 +134,22 @@ class Topology(NamedTuple):
 class RoutingInputs(NamedTuple):
     """The cluster state from which each key's coordinator is computed.
 
+    | input | is equal on all nodes, because |
+    |---|---|
+    | the layout in ``view``, ``modes``, demotions | the nodes confirm them (``takeover/agreement.py``) |
+    | ``site_order`` | one node of each site publishes it for that site |
+    | ``topology.broken``, ``unfit``, ``failbacks`` | they are computed from the reports of all nodes |
+    | ``view.up``, ``missing``, ``topology.indirect`` | only their union is used (``_running``) |
+
+    The last row is each node's own view of its links. It also splits the demoted nodes into ``demoted`` and
+    ``topology.demoted``, of which again only the union is used. A new input must fit one of these rows.
+
     Attributes:
-        demoted: The demoted nodes. They are up, but coordinate only keys with no other primary left.
+        demoted: The demoted nodes that are up. They coordinate only keys with no other primary left.
         missing: The nodes that are down, but not demoted yet. Updates of their keys wait.
         modes: The routing mode of each bucket that has one (``mode_of``).
-        site_order: The sites in order of distance, as agreed by the nodes of this site.
-        unfit: The nodes that refuse writes or are catching up. A site with only such nodes is bypassed.
+        site_order: The sites in order of distance from this one.
+        unfit: The nodes that refuse writes or are catching up. A site with only such nodes serves last.
         failbacks: The failback state of each bucket that has stale replicas.
     """
 
@@ -146,9 +170,11 @@ class RoutingInputs(NamedTuple):
             return RoutingRule(targets)
         rule = RoutingRule(targets, is_anywhere=mode.updates == "anywhere")
         if len(view.site_names) > 1 and (mode.is_local or mode.home):
-            ranks, failback = self.ranks(mode.home), self.failbacks.get(bucket.name, rule.failback)
-            rule = RoutingRule(
-                targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), failback
+            rule = rule._replace(
+                ranks=self.site_ranks(mode.home),
+                is_local=mode.is_local,
+                has_home=bool(mode.home),
+                failback=self.failbacks.get(bucket.name, rule.failback),
             )
         # One node can coordinate all keys only if every node is a primary of every key (``everywhere``).
         if mode.updates != "one" or not targets.everywhere:
@@ -159,7 +185,7 @@ class RoutingInputs(NamedTuple):
         sole_coordinator = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
         return rule._replace(sole_coordinator=None if sole_coordinator == NO_NODE else sole_coordinator)
 
-    def ranks(self, home: str = "") -> tuple[int, ...]:
+    def site_ranks(self, home: str = "") -> tuple[int, ...]:
         """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
         names = self.view.site_names
         # ``names[0]`` is this node's site. Only the first occurrence of a name counts, so the sorted names
@@ -169,27 +195,28 @@ class RoutingInputs(NamedTuple):
 
     def coordinators(self, rule: RoutingRule) -> Numbers:
         """Return the coordinator of each partition's updates, which is a fallback if no primary is left."""
-        nearest = selection.coordinators(rule.targets)
+        otherwise = selection.coordinators(rule.targets)
         if rule.sole_coordinator is not None:
-            return np.full_like(nearest, rule.sole_coordinator)
-        return self._best(rule.targets.primaries, rule, nearest)
+            return np.full_like(otherwise, rule.sole_coordinator)
+        return self._best(rule.targets.primaries, rule, otherwise)
 
     def primaries_to_mark_stale(self, rule: RoutingRule) -> frozenset[NodeId]:
-        """Return the down or unfit primaries that are bypassed, because a later site serves their keys.
+        """Return the down or unfit primaries whose keys a later site serves.
 
-        They may miss the writes that the later site acknowledges, so they are marked as stale
-        (``takeover/site_failover.py``).
+        They may miss the writes that the later site acknowledges (``takeover/site_failover.py``).
         """
         if not rule.is_local:
             return frozenset()
-        # NO_NODE is mapped to the extra rank -1, which no primary is below.
-        nodes, primaries, ranks = self.view.nodes, rule.targets.primaries, np.array([*rule.ranks, -1])
-        serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
-        is_running = self._running()
-        # A fallback that coordinates without any primary stores only hints, so it bypasses no site.
-        is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1, keepdims=True)
-        is_skipped &= (~is_running | mask_of(nodes, self.unfit))[primaries]
-        return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
+        nodes, primaries, is_running = self.view.nodes, rule.targets.primaries, self._running()
+        # A coordinator may be NO_NODE, unlike a primary. It gets the extra rank -1, which no site is below.
+        ranks = np.array([*rule.ranks, -1])
+        serving_ranks = ranks[np.minimum(self.coordinators(rule), len(nodes))]
+        is_in_earlier_site = ranks[primaries] < serving_ranks[:, None]
+        is_down_or_unfit = (~is_running | mask_of(nodes, self.unfit))[primaries]
+        # A fallback that coordinates without any primary stores only hints, so no site serves such a key.
+        is_served = is_running[primaries].any(axis=1, keepdims=True)
+        numbers = np.unique(primaries[is_in_earlier_site & is_down_or_unfit & is_served])
+        return frozenset(nodes[number] for number in numbers.tolist())
 
     def _running(self) -> Mask:
         """Return a mask of the nodes that may be running, even if this node has no link to them.
@@ -200,12 +227,23 @@ class RoutingInputs(NamedTuple):
         unlinked = self.missing | self.topology.indirect
         return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
 
-    def linked(self) -> RoutingInputs:
+    def without_unlinked(self) -> RoutingInputs:
         """Return these inputs restricted to the nodes that this node has a direct link to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
     def _best(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
-        """Choose a coordinator from each row of ``candidates``, or ``otherwise`` if none is running."""
+        """Choose a coordinator from each row of ``candidates``, or ``otherwise`` if none is running.
+
+        Each rule decides among the running candidates that the rules before it have left:
+
+        1. With ``w=local``, only those of the serving site. That is the best-ranked site with a healthy
+           candidate, or else with a ``bypassed`` one, or else with an ``unfit`` one.
+        2. Those that are not demoted.
+        3. If all are demoted and some link is broken, those that are linked to a majority of the candidates
+           (of that site), because only they can form a quorum of primaries.
+        4. With a home but without ``w=local``, those of the best-ranked site.
+        5. The first in the row.
+        """
         if not candidates.size:
             return otherwise
         nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
@@ -213,11 +251,11 @@ class RoutingInputs(NamedTuple):
         is_demoted = mask_of(nodes, self.demoted | topology.demoted)
         is_eligible = np.ones(candidates.shape, dtype=np.bool_)
         if rule.is_local:
-            # A site with a healthy primary serves before one with stale (1) or unfit (2) ones.
-            handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.failback.bypassed))
+            handicaps = np.full(len(nodes), _HEALTHY)
+            handicaps[mask_of(nodes, rule.failback.bypassed)] = _BYPASSED
+            handicaps[mask_of(nodes, self.unfit)] = _UNFIT
             is_eligible = selection.serving_primaries(candidates, ranks, is_running, handicaps)
-        elif rule.ranks:
-            # The primaries in the home site come first.
+        elif rule.has_serving_site:
             candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)
         links = topology.links(self.view) if topology.broken else None
         return selection.update_coordinators(

@@ -24,9 +24,7 @@ from sadik.kernels import batch as columns
 
 _BYTES_MAX: Final = 8 << 20
 """The size limit of the log. Once it is exceeded, every key counts as touched for the lagging peers."""
-_IS_COORDINATED: Final = bytes(
-    coordination not in (columns.OTHER, columns.END) for coordination in range(256)
-)
+_IS_COORDINATED: Final = bytes(place not in (columns.OTHER, columns.END) for place in range(256))
 """A table for ``bytes.translate``, which maps ``Batch.routing`` to 1 where this node coordinates."""
 
 
@@ -65,7 +63,8 @@ class TouchedKeys:
         """Log keys for each connected peer that has confirmed an earlier view, but not the current one.
 
         Args:
-            agreeing: The peers that have confirmed the current view.
+            agreeing: The peers that have confirmed the current view. It is kept, so the caller must not
+                change it afterwards.
         """
         # A peer that agreed until now lags from the current end of the log on. One that lagged already keeps
         # its earlier position.

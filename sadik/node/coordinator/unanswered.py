@@ -13,7 +13,9 @@ is *decided* once it has its quorum or has failed. The *slow path* is the comman
 status AGAIN returns an operation.
 
 Invariant: a request is removed from ``QuorumTracker.requests`` before it is counted, so a late reply is
-ignored. Counting runs callbacks, which may add and remove requests, so the loops work on a copy.
+ignored. Counting runs callbacks, which may add and remove requests, so the loops work on a copy. Each request
+counts once in its batch's ``outstanding``, which ``QuorumTracker.settle`` or ``fail_forward`` takes back. The
+batch is released at 0 (``PendingBatch``).
 """
 
 from __future__ import annotations
@@ -87,6 +89,7 @@ class UnansweredRequests:
 
         Otherwise these requests would pile up until the link closes, and then all become hints in one turn.
         """
+        # ``requests`` is in the order of sending, so the old ones come first.
         old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._requests.items())
         for number, request in list(old):
             # ``Tally.waiting`` counts only the operations that this node coordinates, so a client may still
@@ -98,7 +101,7 @@ class UnansweredRequests:
     def _abandon(self, number: int, reason: str, *, sent: bool = True) -> None:
         request = self._requests.pop(number)
         if request.kind == quorum.FORWARD:
-            self.give_up(request, reason, sent=sent)
+            self.fail_forward(request, reason, sent=sent)
             return
         request.pending.reasons.append(("this node" if request.kind == quorum.DISK else request.node, reason))
         if request.kind in (quorum.WRITE, quorum.HINT):
@@ -109,7 +112,7 @@ class UnansweredRequests:
 
     # Operations that another node coordinates.
 
-    def leave_to_handlers(self, pending: PendingBatch, index: bytes) -> None:
+    def withhold_forward(self, pending: PendingBatch, index: bytes) -> None:
         """Leave an unresponsive coordinator's operations to the handlers, which can wait for a takeover."""
         for i in memoryview(index).cast("i"):
             pending.batch.status[i] = columns.AGAIN
@@ -138,7 +141,7 @@ class UnansweredRequests:
                 pending.batch.status[i] = columns.AGAIN
             self._quorums.decide(pending, pending.tally.finish(reads.tobytes()))
 
-    def give_up(self, request: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
+    def fail_forward(self, request: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
         """Fail the undecided operations of a FORWARD request that will get no reply.
 
         Args:

@@ -19,7 +19,7 @@ cdef class PendingCommit:
     cdef object _done
 
     cpdef on_answered(self, list records, Batch batch, runs)
-    cdef count(self)
+    cdef finish_one(self)
 
 
 cdef class Updates:
@@ -29,11 +29,11 @@ cdef class Updates:
 
     @cython.locals(batches=BatchCoordinator, pending=PendingBatch)
     cpdef read_from_replicas(self, Batch batch, deadline_ns, options, on_read, bint is_update=*)
-    @cython.locals(newer_sets=dict, is_view_changed=bint)
-    cpdef _on_read(self, PendingBatch pending, view, on_read, batch, runs)
-    cpdef run(self, PendingBatch part, Batch reads)
+    @cython.locals(newer_sets=dict, may_be_gone=bint)
+    cpdef _on_read(self, PendingBatch pending, view, bint uses_hints, on_read, batch, runs)
+    cpdef run_sub_batch(self, PendingBatch part, Batch reads)
     @cython.locals(batches=BatchCoordinator, batch=Batch)
-    cpdef _run(self, PendingBatch part, routes, PendingBatch quorum_read, dict newer_sets)
+    cpdef _apply_sub_batch(self, PendingBatch part, routes, PendingBatch quorum_read, dict newer_sets)
     cpdef read(self, list records, options, deadline_ns, on_read, refuse, bint is_update=*)
     @cython.locals(
         batches=BatchCoordinator, commit=PendingCommit, pending=PendingBatch, batch=Batch, part=list,
@@ -49,6 +49,8 @@ cdef class Updates:
 
 
 @cython.locals(record=Record)
-cdef list _filter_foreign(list records, bint is_foreign)
+cdef list _foreign_records(list records)
+@cython.locals(record=Record)
+cdef list _own_records(list records)
 @cython.locals(record=Record, batch=Batch)
 cdef Batch _reads_of(list records)

@@ -10,15 +10,24 @@ not be undone. So the key's coordinator runs every update in two steps:
 Other batches may write the same keys between the steps. Step 2 sees those writes, because it rereads the
 local replica. So the updates of one coordinator are serialized without locks.
 
-An operation that is *left* to the slow path gets the status AGAIN, and is retried in a command handler.
-
 There are two callers:
 
-- ``batches.py`` calls ``run`` for the updates that a kernel computes: SETNX, APPEND, ZINCRBY and the first
-  element of a collection. A key with two kinds of writes on one address also takes this path. Otherwise its
-  first write might have to be repeated (``merged_reads.py``), and would then undo the second.
+- ``batches.py`` calls ``run_sub_batch`` for the updates that a kernel computes: SETNX (the operation CLAIM),
+  APPEND, ZINCRBY (SCORE) and the first element of a collection. A key with two kinds of writes on one record
+  also takes this path. Otherwise its first write might have to be repeated (``reads/merged_reads.py``), and
+  would then undo the second.
 - All other updates are transactions (``features/transactions/quorum.py``). They run optimistically, then call
   ``read``, rerun if a replica had newer data, and finally call ``commit``.
+
+Step 1 is ``read_from_replicas`` for both.
+
+Terms:
+
+- An operation that is *left* to the slow path gets the status AGAIN, and is retried in a command handler.
+- The *half* of a digest is its first 8 bytes, which a key shares with the elements of its collection.
+- An operation's *place* (``Batch.routing``) is HERE if this node coordinates it as a replica, END if its
+  status is final, and FALLBACK if no primary is reachable. ``batches.py`` lists all places, and the *sources*
+  (READER, PEER, ASKED) that tell routing where a batch comes from.
 
 This module is compiled (``updates.pxd``).
 """
@@ -64,7 +73,14 @@ _HERE: Final = columns.HERE
 _END: Final = columns.END
 
 Failures = dict[bytes, SadikError]
-"""Errors by the digest of their key."""
+"""Errors by the whole digest of their key."""
+BlockedHalves = dict[bytes, SadikError | None]
+"""The keys that a kernel must not update, by half: the error to report, or None to leave them."""
+
+_TIMED_OUT: Final = "the request timed out while reading the old value"
+"""The start of two messages. Their endings are part of the protocol, because errors reach other nodes as
+text: ``health.is_refusal`` lets another replica retry after "nothing was done", but not after
+``NOTHING_WAS_READ``."""
 
 
 def by_key(records: Iterable[Record], failure: SadikError) -> Failures:
@@ -88,10 +104,10 @@ class PendingCommit:
     def on_answered(self, records: list[Record], batch: columns.Batch, runs: Sequence[int]) -> None:
         for i, error in batch.errors.items():
             self.failures.update(by_key([records[i]], error))
-        self.count()
+        self.finish_one()
 
-    def count(self) -> None:
-        """Count one batch as answered, or all as sent."""
+    def finish_one(self) -> None:
+        """Note that one batch is answered, or that all are sent. The last call runs ``done``."""
         self.outstanding -= 1
         if not self.outstanding:
             self._done(self.failures)
@@ -136,15 +152,15 @@ class Updates:
         pending = PendingBatch(
             batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options
         )
-        pending.is_internal, pending.are_updates = True, is_update
+        pending.is_internal = True
+        pending.are_updates = is_update
         # READER keeps all reads on this node. The route must be known before the local read, because a key
         # that is not replicated here (not HERE in ``Batch.routing``) must read as absent.
         batches.route(pending, _READER)
         uses_hints = self._uses_hints(batch)
-        pending.done = partial(self._on_read, pending, None if uses_hints else batches.view, on_read)
-        stored = pending.stored = (
-            self._fallback.read_with_hints(batch) if uses_hints else self._store.read(batch)
-        )
+        pending.done = partial(self._on_read, pending, batches.view, uses_hints, on_read)
+        stored = self._fallback.read_with_hints(batch) if uses_hints else self._store.read(batch)
+        pending.stored = stored
         if stored.taken < batch.count:
             refusals.leave_to_slow_path(batch, stored.taken)
         # This computes the fingerprints that the replicas compare, but no results.
@@ -162,12 +178,13 @@ class Updates:
     def _on_read(
         self,
         pending: PendingBatch,
-        view: View | None,
+        view: View,
+        uses_hints: bool,
         on_read: Callable[[PendingBatch, NewerSets], None],
         batch: columns.Batch,
         runs: Sequence[int],
     ) -> None:
-        """Pass on the result of a quorum read. ``view`` is its view, or None if it included hints."""
+        """Pass on the result of a quorum read, which began in ``view``."""
         # Break a reference cycle, so that the batch is freed without the garbage collector.
         pending.done = _ignore
         newer_sets, stored = dict(pending.merged), pending.stored
@@ -176,92 +193,92 @@ class Updates:
         # of view, or if hints were included, these may be gone from here, for example because a hint was
         # delivered. So they are passed on as well. An unreadable local record (ERROR) always gets an entry,
         # which is empty unless a replica has sent a version set.
-        is_view_changed = self._batches.view is not view
-        if is_view_changed or ERROR in stored.status:
+        may_be_gone = uses_hints or self._batches.view is not view
+        if may_be_gone or ERROR in stored.status:
             for i in range(stored.taken):
-                if is_view_changed or stored.status[i] == ERROR:
+                if may_be_gone or stored.status[i] == ERROR:
                     newer_sets.setdefault(i, pending.before(i))
         on_read(pending, newer_sets)
 
     # Updates that a kernel computes.
 
-    def run(self, part: PendingBatch, reads: columns.Batch) -> bool:
+    def run_sub_batch(self, part: PendingBatch, reads: columns.Batch) -> bool:
         """Run a sub-batch after a quorum read of its keys. Returns True if the read needs another site.
 
         Args:
             reads: A batch that reads the addresses of ``part``, in the same order.
         """
-        on_read = partial(self._run, part, self._batches.routes)
-        return self.read_from_replicas(reads, part.deadline_ns, part.options, on_read, True)
+        on_read = partial(self._apply_sub_batch, part, self._batches.routes)
+        return self.read_from_replicas(reads, part.deadline_ns, part.options, on_read, part.are_updates)
 
-    def _run(
+    def _apply_sub_batch(
         self, part: PendingBatch, routes: Routes, quorum_read: PendingBatch, newer_sets: NewerSets
     ) -> None:
         """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
-        # If reads have failed, the last branch reports their errors, which say more than a timeout. The
-        # ending of this message keeps the operations from being retried at another replica.
+        # If reads have failed, the last branch reports their errors, which say more than a timeout.
         if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
-            batches.refuse(
-                part, Unavailable(f"the request timed out while reading the old value; {NOTHING_WAS_READ}")
-            )
+            # With this ending, no other replica retries the operations, whose time is up.
+            batches.refuse(part, Unavailable(f"{_TIMED_OUT}; {NOTHING_WAS_READ}"))
         elif batches.routes is not routes or now_ns > batches.awake_until_ns:
             # Another node may coordinate these keys by now. After a pause of this process, the message that
             # says so may still be unread in a socket.
             refusals.leave_to_slow_path(batch, 0)
-        elif blocked := self._blocked_keys(batch, quorum_read, newer_sets):
-            for index in range(batch.count):
-                if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in blocked:
-                    refusals.end(batch, index, blocked[key])
+        else:
+            blocked = self._merge_answers(quorum_read.batch, newer_sets)
+            for half in self._halves_behind_fence(batch, quorum_read):
+                blocked.setdefault(half, None)
+            if blocked:
+                _end_blocked(batch, blocked)
         # This runs the operations that have not been ended above, and delivers the results of all.
         batches.run(part, quorum.ASKED)
 
-    def _blocked_keys(
-        self, batch: columns.Batch, quorum_read: PendingBatch, newer_sets: NewerSets
-    ) -> dict[bytes, SadikError | None]:
-        """Merge the replies (``_merge_answers``), and return the keys that the kernel must not update.
+    def _halves_behind_fence(self, batch: columns.Batch, quorum_read: PendingBatch) -> list[bytes]:
+        """Return the keys to which the kernel would give too low a timestamp after a change of coordinator.
 
-        Besides the result of ``_merge_answers``, these are the keys whose update must skip timestamps after a
-        change of coordinator (``data/fence.py``), which only the command handlers implement.
+        An update is *backdated*: its timestamp lies just above the version that it read. Suppose that the old
+        coordinator stored an APPEND to version 100 as 101, and failed to replicate it. This node's APPEND
+        would get 101 too, and the failed one could later replace it. So each change of coordinators raises a
+        *fence*, and the first update of a version below it must skip ahead (``data/fence.py``). Only the
+        command handlers implement that skip.
+
+        Of the updates, the kernel backdates only CLAIM and APPEND. The others get the current time, which is
+        above the fence.
         """
-        blocked, store = self._merge_answers(quorum_read.batch, newer_sets), self._store
-        backdating, now_ms = store.backdating, store.clock.wall_ms()
-        earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.timestamp_min)
-        # ``earliest`` is the lowest timestamp to which the kernel backdates an update. Once it is above the
-        # fence, every update outranks those of the earlier coordinators, and nothing is blocked.
-        for i in range(batch.count if earliest <= backdating.fence else 0):
-            digest, bucket = batch.digest(i), quorum_read.bucket(i)
+        store, backdating = self._store, self._store.backdating
+        now_ms = store.clock.wall_ms()
+        # The kernel backdates no update below this, as in ``BatchStore.apply``. For a cache its bound may be
+        # higher, so at worst a key is left to the handlers needlessly.
+        kernel_min = max(backdating.earliest(now_ms, store.horizon, is_cache=False), backdating.timestamp_min)
+        if kernel_min > backdating.fence:
+            return []
+        halves = []
+        for i in range(batch.count):
             if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
                 continue
+            digest, bucket = batch.digest(i), quorum_read.bucket(i)
             # The kernel leaves an unreadable record to the handler anyway.
             with suppress(CorruptRecord):
                 stored = store.engine.get(digest) or b""
-                # The greatest timestamp that the update must supersede.
-                known = max(versions.timestamp_max(stored), bucket.flushed_at)
-                if any(value.kind for value in versions.decode(stored)[1]):
-                    # A counter or collection also hides the writes up to its expiry or delete.
-                    known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)
-                # The right side is the timestamp that the kernel would choose. If that is too low, a failed
-                # update of the earlier coordinator could later replace this acknowledged one.
-                if backdating.lowest_timestamp(digest, stored, known, store.actor, bucket.evicts) > max(
-                    known + 1, earliest
-                ):
-                    blocked.setdefault(digest[:KEY_DIGEST_BYTES], None)
-        return blocked
+                superseded = _superseded_timestamp(stored, bucket.flushed_at, now_ms)
+                by_kernel = max(superseded + 1, kernel_min)
+                required = backdating.lowest_timestamp(digest, stored, superseded, store.actor, bucket.evicts)
+                if by_kernel < required:
+                    halves.append(digest[:KEY_DIGEST_BYTES])
+        return halves
 
-    def _merge_answers(self, reads: columns.Batch, newer_sets: NewerSets) -> dict[bytes, SadikError | None]:
+    def _merge_answers(self, reads: columns.Batch, newer_sets: NewerSets) -> BlockedHalves:
         """Merge the version sets from a quorum read into the local replica.
 
         Returns:
-            The keys whose local records could not be brought up to date. Each maps to the error of its read,
-            or to None if its operations must be retried on the slow path.
+            The keys whose local records could not be brought up to date, each with its read's error, if any.
         """
         if not (newer_sets or reads.errors or reads.has_place(_END)):
             return {}
         # A read with END in ``Batch.routing`` was rejected or left out, so its key has no read quorum.
         # Neither is a key up to date if its merge is rejected, which is any status above KNOWN.
-        failed = [i for i, coordination in enumerate(reads.routing) if coordination == _END]
+        failed = [i for i, place in enumerate(reads.routing) if place == _END]
         if items := {
             i: (reads.digest(i), reads.name(i), version_set)
             for i, version_set in newer_sets.items()
@@ -312,16 +329,17 @@ class Updates:
                 failed. It may be called before this returns.
             is_update: The writes depend on what was read, so this node must be their only coordinator.
         Returns:
-            None, or the errors if the commit is rejected. Then nothing is stored, and ``done`` is not called.
+            None, or the errors if the commit is rejected. Then no record is stored, and ``done`` is not
+            called. The errors may name only some keys, such as those without a quorum. The caller reruns the
+            transaction, in which the commands on those keys fail, and commits the others again.
         """
         batches, now_ns = self._batches, monotonic_ns(self._store.clock)
         if deadline_ns <= now_ns:
-            late = Unavailable("the request timed out while reading the old value; nothing was done")
-            return by_key(records, late)
+            return by_key(records, Unavailable(f"{_TIMED_OUT}; nothing was done"))
         if (overload := batches.overload()) is not None:
             return by_key(records, overload)
-        foreign = _filter_foreign(records, True)
-        parts = [_filter_foreign(records, False), foreign] if foreign else [records]
+        foreign = _foreign_records(records)
+        parts = [_own_records(records), foreign] if foreign else [records]
         commit = PendingCommit(done)
         pending_batches: list[tuple[PendingBatch, list[Record]]] = []
         # Route all batches before storing any, so that a rejected commit has no effect.
@@ -337,7 +355,8 @@ class Updates:
             pending = PendingBatch(
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
             )
-            pending.is_fallback, pending.are_updates = part is foreign, is_update
+            pending.is_fallback = part is foreign
+            pending.are_updates = is_update
             # PEER forbids forwarding: the records were computed here, so they are misrouted if another node
             # coordinates them by now.
             route_flags = batches.route(pending, _PEER)
@@ -352,7 +371,8 @@ class Updates:
                 ticket = self._write(pending, part)
             except (StorageError, LimitReached) as error:
                 batches.health.check()
-                if not number and not getattr(error, "maybe_applied", False):
+                is_nothing_stored = number == 0 and not getattr(error, "maybe_applied", False)
+                if is_nothing_stored:
                     return by_key(records, error)
                 # Earlier batches stay written, and a command may have records in both, so the outcome is
                 # unknown.
@@ -363,7 +383,7 @@ class Updates:
                 break
             commit.outstanding += 1
             batches.send(pending, ticket)
-        commit.count()
+        commit.finish_one()
         return None
 
     def _write(self, pending: PendingBatch, records: Sequence[Record]) -> int:
@@ -377,8 +397,31 @@ class Updates:
         return self._store.commit_batch(batch, records)
 
 
-def _filter_foreign(records: list[Record], is_foreign: bool) -> list[Record]:
-    return [record for record in records if record.is_foreign == is_foreign]
+def _superseded_timestamp(stored: bytes, flushed_at: int, now_ms: int) -> int:
+    """Return the greatest timestamp that an update of this version set must exceed.
+
+    This must match ``_replace`` in ``kernels/reference/replica.py``.
+    """
+    timestamp = max(versions.timestamp_max(stored), flushed_at)
+    _, values = versions.decode(stored)
+    if any(value.kind for value in values):
+        # A counter or collection also hides the writes up to its expiry or delete.
+        return max(timestamp, typed.look(stored, flushed_at, now_ms).cleared_at)
+    return timestamp
+
+
+def _end_blocked(batch: columns.Batch, blocked: BlockedHalves) -> None:
+    for i in range(batch.count):
+        if (half := batch.digest(i)[:KEY_DIGEST_BYTES]) in blocked:
+            refusals.end(batch, i, blocked[half])
+
+
+def _foreign_records(records: list[Record]) -> list[Record]:
+    return [record for record in records if record.is_foreign]
+
+
+def _own_records(records: list[Record]) -> list[Record]:
+    return [record for record in records if not record.is_foreign]
 
 
 def _reads_of(records: list[Record]) -> columns.Batch:

@@ -10,7 +10,10 @@ from sadik.kernels import batch as columns
 from sadik.kernels import contexts, versions
 
 _HEADER: Final = struct.Struct("<II?")
-"""The header of a put: the lengths of the context and of the metadata, and whether it is a delete."""
+"""The header of a put: the lengths of the context and of the metadata, and whether it is a delete.
+
+It must match the decoder, ``kernels.contexts.decode_put``.
+"""
 
 
 def encode_put(context: bytes, value: bytes | None, metadata: bytes = b"") -> bytes:

@@ -18,9 +18,11 @@ def compare_with_hints(
 ) -> replica.Compared:
     """Compare a coordinator's fingerprints with the local version sets, each merged with its hints.
 
-    If the local record is unreadable, its hint is still returned, but with the status UNREADABLE. It must not
-    count towards the quorum, because the record may be newer. Reads beyond the read limit get that status,
-    too.
+    If the local record is unreadable, the status is UNREADABLE, and its hint is still returned unless it
+    matches the fingerprint. It must not count towards the quorum, because the record may be newer.
+
+    Reads beyond the read limit get that status, too, although nothing is corrupt. The coordinator only leaves
+    the reply out of their quorum, and may send a read repair.
     """
     keys = [bytes(digests[at : at + DIGEST_BYTES]) for at in range(0, len(digests), DIGEST_BYTES)]
     expected = np.frombuffer(fingerprints, np.uint64).tolist()

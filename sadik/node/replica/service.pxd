@@ -6,7 +6,7 @@ from sadik.kernels.native.batch cimport Batch
 from sadik.metrics.children cimport CounterChild
 from sadik.node.data.batch_store cimport BatchStore
 
-cdef int _MERGED, _KNOWN, _HINT, _REFILL, _LAST_REASON, _DATA, _READS_REPLY, _REPAIRS_REPLY
+cdef int _MERGED, _KNOWN, _HINT, _REFILL, _EXCHANGE, _DATA, _READS_REPLY, _REPAIRS_REPLY
 
 
 cdef class ReplicaService:

@@ -59,7 +59,7 @@ _MERGED: Final = replica.MERGED
 _KNOWN: Final = replica.KNOWN
 _HINT: Final = items.HINT
 _REFILL: Final = items.REFILL
-_LAST_REASON: Final = items.EXCHANGE
+_EXCHANGE: Final = items.EXCHANGE
 _DATA: Final = DATA
 _READS_REPLY: Final = Kind.READS | REPLY
 _REPAIRS_REPLY: Final = Kind.REPAIRS | REPLY
@@ -118,8 +118,8 @@ class ReplicaService:
                     # The replica already has this version set, but perhaps from a write whose fsync is still
                     # to come. The acknowledgement must wait for that, and the latest ticket covers it.
                     ticket = self._store.ticket_last
-            # The metric counts a refill as an anti-entropy exchange.
-            received = self._received[min(reason, _LAST_REASON)]
+            # The metric counts the reasons above EXCHANGE, such as a refill, as anti-entropy exchanges.
+            received = self._received[min(reason, _EXCHANGE)]
             received.value += stop - first
             # A refill always gets the statuses, because its sender counts the version sets that were new.
             statuses = bytes(status[first:stop]) if worst > _KNOWN or reason == _REFILL else b""
@@ -132,11 +132,13 @@ class ReplicaService:
         if hint_replies:
             # A fallback may have written elements to a collection whose delete it never saw. If they are
             # newer than the delete, the collection must be revived (``features/collections/revival.py``).
+            # The list has all new records of the batch, also those of other messages.
             self._store.note_hinted(
                 [batch.name(position) for position in range(batch.count) if status[position] == _MERGED]
             )
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
-        # ``pending`` is True only if clients wait for the fsync, and ``at_risk`` in mode ``interval``, too.
+        # A write is ``pending`` until its fsync only if clients wait for that (``is_awaited``, tested first
+        # to save a call). It is ``at_risk`` until then in mode ``interval``, too.
         sync = self._sync
         if replies:
             self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
@@ -151,6 +153,7 @@ class ReplicaService:
             return
         node, frame = messages[0]
         log.warning("node %s sent a malformed packet of version sets: %s", node, error)
+        # The number of version sets is unknown, so one status rejects them all, always on the data lane.
         self._peers.send(node, kind, frame.request, (bytes((replica.INVALID,)),))
 
     def _on_hinted(self, messages: Messages) -> None:

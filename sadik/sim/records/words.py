@@ -36,7 +36,7 @@ from sadik.features.transactions.calls import CallsRequest
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts, digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
-from sadik.node.coordinator.relays import ForwardedSets, RelayRequest
+from sadik.node.coordinator.relays import PassedMessage, SpreadMessage
 from sadik.node.rebalancing.copy_messages import decode_page, decode_request
 from sadik.node.repair.anti_entropy.messages import decode_exchange_request, unpack
 from sadik.sim.history import FaultKind
@@ -180,7 +180,7 @@ class Captions:
             return f"{kind_name(kind)}: {error}", asked
         if not kind & REPLY:
             # The receiver of relayed version sets replies to their coordinator, not to the relay.
-            asker = decoded(payload, ForwardedSets).origin if kind == Kind.PASSED else sender
+            asker = decoded(payload, PassedMessage).origin if kind == Kind.PASSED else sender
             self._keys_by_request[asker, receiver, request] = keys
         if kind & ~REPLY == Kind.CALLS:
             return words, [key for command in keys or asked if (key := command.partition(" ")[2])]
@@ -191,12 +191,12 @@ class Captions:
             case Kind.SETS | Kind.REPAIRS | Kind.HINTED:
                 return self._describe_sets(kind, payload)
             case Kind.SPREAD:
-                spread = decoded(payload, RelayRequest)
+                spread = decoded(payload, SpreadMessage)
                 caption, named = self._describe_sets(kind, spread.packet)
                 others = " ".join(self._names.node(replica.node) for replica in spread.others)
                 return f"{caption}, also for {others}", named
             case Kind.PASSED:
-                passed = decoded(payload, ForwardedSets)
+                passed = decoded(payload, PassedMessage)
                 caption, named = self._describe_sets(kind, passed.packet)
                 return f"{caption}, from {self._names.node(passed.origin)}", named
             case Kind.READS:

@@ -9,7 +9,7 @@ import pytest
 from sadik.comms.messages import REPLY, Kind, encode
 from sadik.comms.transport import Frame
 from sadik.kernels import packets, replica, versions
-from sadik.node.coordinator.relays import ForwardedSets, RelayedSets, RelayRequest
+from sadik.node.coordinator.relays import PassedMessage, RelayedSets, SpreadMessage
 from sadik.node.data.batch_store import NO_MEMORY
 from sadik.node.data.items import HINT, REFILL, WRITE, encode_items
 from sadik.node.replica.hinted_reads import compare_with_hints
@@ -75,8 +75,8 @@ def test_only_a_refill_learns_which_sets_were_new():
 
 
 def test_a_relay_passes_sets_on_or_tells_the_coordinator_that_it_cannot():
-    node, request = Replica(), encode(RelayRequest(PACKET, (RelayedSets(NEAR, 9, FIRST),)))
-    own, passed = (FAR, Kind.SETS | REPLY, 1, b""), encode(ForwardedSets(FAR, PACKET))
+    node, request = Replica(), encode(SpreadMessage(PACKET, (RelayedSets(NEAR, 9, FIRST),)))
+    own, passed = (FAR, Kind.SETS | REPLY, 1, b""), encode(PassedMessage(FAR, PACKET))
     assert node.receive(Kind.SPREAD, b"garbage", request) == [(NEAR, Kind.PASSED, 9, passed), own]
     assert Replica().receive(Kind.PASSED, b"garbage", passed, sender=NEAR) == [own]
     send = node.peers.send

@@ -36,7 +36,11 @@ class Siblings(NamedTuple):
 
 
 class Coordinator:
-    """Reads and writes single keys of eventually consistent buckets. R and W default to a majority."""
+    """Reads and writes single keys of eventually consistent buckets.
+
+    R and W default to the bucket's, or else to a majority. Options are validated as text, by the parser of
+    the other interfaces, so that all accept the same values.
+    """
 
     def __init__(self, requests: RequestBatcher, routing: Routing, limits: LimitsConfig) -> None:
         self._add, self._routing, self._limits = requests.add, routing, limits

@@ -19,11 +19,16 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.key_routing import Routing
 from sadik.node.coordinator.writes import encode_put
+from sadik.node.data.items import key_of
 from sadik.node.quorums.options import RequestOptions
 
 
 class Write(Packed, frozen=True):
-    """The WRITE request. A ``payload`` of None is a delete, and a timeout of 0 selects the default."""
+    """The WRITE request. A ``payload`` of None is a delete, and a timeout of 0 selects the default.
+
+    ``metadata`` and ``pw`` are always empty, because an embedded put has neither. The writes of servers may
+    have them, but also have a further field, for which ``serve`` rejects them.
+    """
 
     bucket: bytes
     key: bytes
@@ -68,12 +73,12 @@ class OlderNodes:
         batches, bucket = self._batches, self._buckets.of_record(batch.name(index))
         if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
             return False
-        # After the bucket, a name has the key's length in 2 bytes, and then the key.
-        key = batch.name(index)[len(bucket.prefix) + 2 :]
+        key = key_of(batch.name(index))
         if (replica := self._routing.replica_for(bucket.name, key)) is None:
             return False
         context, value, _ = contexts.decode_put(batch.payload(index))
-        w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
+        w = options.w if options else None
+        left_ms = max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
         ttl_ms = memoryview(batch.ttl_ms).cast("q")[index]
         write = Write(
             bucket=bucket.name,
@@ -106,6 +111,7 @@ class OlderNodes:
             write = decoded(payload, Write)
             if len(encode(write)) != len(payload):
                 # The decoder skips unknown fields. These may hold a condition, which must not be ignored.
+                # Servers forward their writes as commands instead, in CALLS (``transactions/calls.py``).
                 raise InvalidRequest(
                     "unsupported fields in a WRITE message (expected a CALLS message); nothing was done"
                 )

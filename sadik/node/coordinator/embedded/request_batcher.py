@@ -8,7 +8,8 @@ unresponsive. A server would then run a command handler, but the core has none. 
 
 - A get is coordinated on this node, with a quorum read.
 - A put is resubmitted until its deadline.
-- A request for a cold record is resubmitted once the record is in the page cache.
+- During a rolling upgrade, a put is instead forwarded in the message of version 0.5.0 (``older_nodes.py``).
+- A request for a *cold* record, which is not in the page cache, is resubmitted once it has been fetched.
 """
 
 from __future__ import annotations
@@ -39,7 +40,11 @@ _BATCH_BYTES: Final = 1 << 20
 
 
 class _RequestGroup:
-    """A batch with one operation and one future per request. A deadline of 0 is set at submission."""
+    """A batch with one operation and one future per request. A deadline of 0 is set at submission.
+
+    A batch runs only once. It takes requests until it is submitted or read, which calls ``Batch.link`` to add
+    its result columns. A retry therefore runs a new group, which ``pick`` copies from one that has run.
+    """
 
     def __init__(self, bucket: bytes, options: RequestOptions | None, deadline_ns: int = 0) -> None:
         self.bucket, self.options, self.deadline_ns = bucket, options, deadline_ns
@@ -47,6 +52,7 @@ class _RequestGroup:
         self.futures: list[asyncio.Future[bytes]] = []
 
     def pick(self, indices: Sequence[int]) -> _RequestGroup:
+        """Copy some requests of a group that has run into one that has not."""
         group = _RequestGroup(self.bucket, self.options, self.deadline_ns)
         group.batch = self.batch.pick(array("i", indices).tobytes())
         group.futures = [self.futures[index] for index in indices]
@@ -81,7 +87,11 @@ class RequestBatcher:
         options: RequestOptions | None,
         ttl_ms: int | None = None,
     ) -> asyncio.Future[bytes]:
-        """Add an operation to this turn's batch, and return the future of its encoded result."""
+        """Add an operation to this turn's batch, and return the future of its encoded result.
+
+        Args:
+            ttl_ms: A positive TTL for a put; None for the bucket's default.
+        """
         name = digest.address_name(self._store.bucket(bucket).name, key)
         group = self._open.get((bucket, options))
         if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
@@ -114,15 +124,16 @@ class RequestBatcher:
 
     def _on_answers(self, group: _RequestGroup, batch: columns.Batch, indices: Sequence[int]) -> None:
         """Resolve the futures of decided requests, and retry the requests that were not executed."""
-        reads, retries = [], []
+        unexecuted = [index for index in indices if batch.status[index] == columns.AGAIN]
         # The status AGAIN does not tell why. If any of these records is cold, all of them are resubmitted
         # after the fetch.
-        undone = [index for index in indices if batch.status[index] == columns.AGAIN]
-        if undone and (cold := self._store.cold_reads.find_cold(b"".join(map(batch.digest, undone)))):
-            task = self._loop.create_task(self._fetch(group.pick(undone), cold))
+        digests = b"".join(map(batch.digest, unexecuted))
+        if digests and (cold := self._store.cold_reads.find_cold(digests)):
+            task = self._loop.create_task(self._resubmit_when_warm(group, unexecuted, cold))
             self._fetches.add(task)
             task.add_done_callback(self._fetches.discard)
             indices = [index for index in indices if batch.status[index] != columns.AGAIN]
+        reads, retries = [], []
         for index in indices:
             future, error = group.futures[index], batch.errors.get(index)
             if batch.status[index] == columns.OK or future.done():
@@ -132,10 +143,11 @@ class RequestBatcher:
                 reads.append(index)
             elif error is not None and not isinstance(error, Misrouted):
                 self._end(future, error)
-            elif not self._older.forward(
-                batch, index, group.options, group.deadline_ns, partial(self._on_forwarded, group, index)
-            ):
-                retries.append(index)
+            else:
+                done = partial(self._on_forwarded, group, index)
+                is_forwarded = self._older.forward(batch, index, group.options, group.deadline_ns, done)
+                if not is_forwarded:
+                    retries.append(index)
         if reads:
             part = group.pick(reads)
             self._batches.updates.read_from_replicas(
@@ -144,15 +156,19 @@ class RequestBatcher:
         if retries:
             self._retry(group, retries)
 
-    async def _fetch(self, group: _RequestGroup, cold: ColdRead) -> None:
+    async def _resubmit_when_warm(self, group: _RequestGroup, indices: list[int], cold: ColdRead) -> None:
+        """Fetch the cold records of some requests, and resubmit them.
+
+        The fetch raises no error of its own. A record that cannot be read fails its resubmitted request.
+        """
         try:
             async with asyncio.timeout((group.deadline_ns - self._batches.now_ns()) / 1e9):
                 await self._prefetcher.fetch(self._store.bucket(group.bucket), cold)
         except TimeoutError:
-            for future in group.futures:
-                self._end(future, Unavailable("the disk read took too long; nothing was done"))
+            for index in indices:
+                self._end(group.futures[index], Unavailable("the disk read took too long; nothing was done"))
         else:
-            self._resubmit(group)
+            self._resubmit(group, indices)
 
     def _may_read_here(self, group: _RequestGroup, index: int, error: SadikError | None) -> bool:
         """Return True if a get that did not succeed should be repeated as a quorum read from this node.
@@ -168,21 +184,31 @@ class RequestBatcher:
 
     def _on_read(self, group: _RequestGroup, pending: PendingBatch, newer_sets: NewerSets) -> None:
         """Resolve gets from the result of their quorum read."""
-        batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
+        now_ms, unread = self._store.clock.wall_ms(), []
         for index, future in enumerate(group.futures):
-            # ``newer_sets`` has the merged version set wherever the local one (``before``) is not enough. A
-            # read with the status AGAIN did not fit into the batch.
-            stored = newer_sets.get(index) or pending.before(index)
-            if batch.status[index] == columns.AGAIN:
+            if group.batch.status[index] == columns.AGAIN:
+                # The read did not fit into the batch.
                 unread.append(index)
-            elif index in batch.errors or not (
-                result := self._store.run_context(None, batch, now_ms, index, stored)
-            ):
-                self._end(future, batch.errors[index])
             else:
-                self._end(future, result[0])
+                # ``newer_sets`` has the merged version set wherever the local one (``before``) is not enough.
+                version_set = newer_sets.get(index) or pending.before(index)
+                self._end(future, self._outcome_of_get(group.batch, index, version_set, now_ms))
         if unread:
             self._retry(group, unread)
+
+    def _outcome_of_get(
+        self, batch: columns.Batch, index: int, version_set: bytes, now_ms: int
+    ) -> bytes | SadikError:
+        """Return the encoded result of a get on a version set, or the error of the get or its quorum read."""
+        if index in batch.errors:
+            return batch.errors[index]
+        # This is ``ContextOperations.run``. A get returns None only after it has put an error in the batch.
+        no_writer = None
+        outcome = self._store.run_context(no_writer, batch, now_ms, index, version_set)
+        if outcome is None:
+            return batch.errors[index]
+        result, _ = outcome
+        return result
 
     def _on_forwarded(self, group: _RequestGroup, index: int, outcome: bytes | Exception) -> None:
         if isinstance(outcome, Misrouted):
@@ -196,28 +222,33 @@ class RequestBatcher:
         If they are only a part of their batch, the other requests may have crowded them out, so they are
         resubmitted at once. Otherwise they wait for one tick.
         """
-        delay_ms, retry_group = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
+        delay_ms = TICK_MS if len(indices) == len(group.futures) else 0
         try:
-            buckets = self._store.buckets
-            # If a put was returned because its new bucket cannot be stored, ``for_write`` raises that error,
-            # which is better than retrying until the deadline.
-            bucket = (buckets.for_write if retry_group.batch.writes else buckets.get)(group.bucket)
+            if any(group.batch.kinds[index] & columns.WRITES for index in indices):
+                # If a put was returned because its new bucket cannot be stored, this raises that error, which
+                # is better than retrying until the deadline.
+                bucket = self._store.buckets.for_write(group.bucket)
+            else:
+                bucket = self._store.buckets.get(group.bucket)
             if self._batches.now_ns() + delay_ms * 1_000_000 >= group.deadline_ns:
                 cause = (
                     "the bucket is paused" if bucket.is_paused else "no replica can coordinate the request"
                 )
                 raise Misrouted(f"{cause}; nothing was done")
-            self._loop.call_later(delay_ms / 1000, self._resubmit, retry_group)
+            self._loop.call_later(delay_ms / 1000, self._resubmit, group, indices)
         except SadikError as error:
-            for future in retry_group.futures:
-                self._end(future, error)
+            for index in indices:
+                self._end(group.futures[index], error)
 
-    def _resubmit(self, group: _RequestGroup) -> None:
-        """Submit the requests that their callers have not cancelled."""
-        self.pending.difference_update([future for future in group.futures if future.done()])
-        # ``pick`` needs a linked batch, and returns an unlinked one, as ``submit`` requires.
-        group.batch.link()
-        if waiting := [index for index, future in enumerate(group.futures) if not future.done()]:
+    def _resubmit(self, group: _RequestGroup, indices: list[int]) -> None:
+        """Submit some requests of a group that has run, except those that their callers have cancelled."""
+        waiting = []
+        for index in indices:
+            if group.futures[index].done():
+                self.pending.discard(group.futures[index])
+            else:
+                waiting.append(index)
+        if waiting:
             self._submit(group.pick(waiting))
 
     def _end(self, future: asyncio.Future[bytes], outcome: bytes | Exception) -> None:

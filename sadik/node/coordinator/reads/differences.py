@@ -1,10 +1,12 @@
 """Reconciles reads whose replicas disagree: the client gets the merged value, and read repair follows.
 
-``QuorumTracker`` calls ``DivergentReads`` at three points:
+``QuorumTracker`` calls ``DivergentReads`` at these points:
 
 1. ``merge_reply``, for each reply that contains version sets. They are merged into ``PendingBatch.merged``.
-2. ``recompute_results``, when a run has its quorum. Its results are recomputed from the merged version sets.
-3. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
+2. ``answer_direct``, when a run with *direct reads* has its quorum. This node has no replica of their keys,
+   so their results are computed from the replies alone (``direct_reads.py``).
+3. ``recompute_results``, when a run has its quorum. Its results are recomputed from the merged version sets.
+4. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
 
 ``merged_reads.py`` and ``read_repair.py`` do the work on the version sets. A *run* is the consecutive
 operations of one client, and is *decided* once each has its quorum or has failed.
@@ -18,7 +20,7 @@ found nothing.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import dropwhile, takewhile
 
 import numpy as np
@@ -81,7 +83,7 @@ class DivergentReads:
         self._run, self._keep_hint = run, keep_hint
 
     def merge_reply(
-        self, request: ReplicaRequest, payload: bytes, in_flight: Iterable[PendingBatch]
+        self, request: ReplicaRequest, payload: bytes, in_flight: Collection[PendingBatch]
     ) -> bytes | None:
         """Merge the version sets in a replica's reply to READS into the pending batch.
 
@@ -98,7 +100,7 @@ class DivergentReads:
             log.warning("node %s sent a malformed reply to a read: %s", request.node, error)
             pending.reasons.append((request.node, "its answer is malformed"))
             return bytes(count)
-        if pending.fetched is not None:
+        if pending.direct_reads is not None:
             direct_reads.note_sizes(pending, count, len(payload), self.large_buckets)
             differences = direct_reads.take_first_answers(pending, request.index, differences)
         if not differences:
@@ -106,14 +108,14 @@ class DivergentReads:
         # An earlier batch may have written a key here, and that write may still be on its way to the replica.
         # A replica that lacks only this node's writes from this timestamp on needs no repair.
         in_flight_since = self._in_flight_before(pending, in_flight)
-        is_counted = merge_differences(
+        counts_for = merge_differences(
             pending, request.node, request.index, differences, self._store, self._instruments, in_flight_since
         )
         if pending.merged and pending.batch.writes:
             self._propagate_counter_merges(pending, in_flight)
-        return is_counted
+        return counts_for
 
-    def _propagate_counter_merges(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> None:
+    def _propagate_counter_merges(self, pending: PendingBatch, in_flight: Collection[PendingBatch]) -> None:
         """Include counter state that an increment has learned from a replica in all later increments.
 
         The state is merged into the local replica, and into the later batches in flight. Suppose that a
@@ -137,8 +139,11 @@ class DivergentReads:
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, pending.merged[source])
 
-    def _in_flight_before(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> int:
-        """Return a timestamp below all writes of earlier batches in flight, or 0 if there are none."""
+    def _in_flight_before(self, pending: PendingBatch, in_flight: Collection[PendingBatch]) -> int:
+        """Return the start of the oldest earlier batch in flight with writes, as a timestamp; 0 if none.
+
+        A backdated update may lie below it. A replica that lacks only such a write is repaired needlessly.
+        """
         earlier = takewhile(lambda other: other is not pending, in_flight)
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
@@ -166,7 +171,7 @@ class DivergentReads:
         return not deleted
 
     def _recreate_collections(
-        self, pending: PendingBatch, runs: list[int], keys: list[int], decide: Decide
+        self, pending: PendingBatch, runs: list[int], key_reads: list[int], decide: Decide
     ) -> None:
         """Recreate collections that the local replica took for live, but that other replicas know as deleted.
 
@@ -174,10 +179,10 @@ class DivergentReads:
         merges the tombstones locally, repeats each pair of KEY and MAKE, and then answers the runs.
 
         Args:
-            keys: The indices of the KEY operations.
+            key_reads: The indices of the KEY operations.
         """
         batch, store = pending.batch, self._store
-        items = {batch.digest(i): (batch.digest(i), batch.name(i), pending.merged[i]) for i in keys}
+        items = {batch.digest(i): (batch.digest(i), batch.name(i), pending.merged[i]) for i in key_reads}
 
         def end(*, is_made: bool) -> None:
             """Finish the recreation, whether or not it has succeeded, and answer the runs."""
@@ -187,7 +192,7 @@ class DivergentReads:
             for i, merged in pending.merged.items():
                 if batch.kinds[i] == columns.KEY:
                     pending.merged[i] = versions.merge(merged, local_sets.get(batch.digest(i)) or b"")
-            for i in keys:
+            for i in key_reads:
                 # The operation after a KEY is its MAKE. ``find_deleted_collections`` looks for one with the
                 # status NOTHING, so either outcome must replace that. After a failure the MAKE may not have
                 # run, and ``refusals.end`` changes OK to FAILED. The elements were written all the same.
@@ -213,7 +218,8 @@ class DivergentReads:
             return
         # The local replica now has the tombstones, so this time each KEY finds nothing, and its MAKE creates
         # the collection. The pairs run as a batch of their own, with one run, whose reads no client sees.
-        pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
+        pairs = batch.pick(np.array([(i, i + 1) for i in key_reads], np.int32).tobytes())
+        # ``link`` allocates the result columns.
         pairs.link()
         retry = PendingBatch(pairs, [pairs.count], done, self._now_ns(), pending.deadline_ns, pending.options)
         retry.is_internal = True

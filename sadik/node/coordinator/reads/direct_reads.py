@@ -7,9 +7,9 @@ confirming a fingerprint, so this is done only for small records, and within one
 The steps are:
 
 1. ``choose`` changes such reads in the column ``Batch.routing`` from OTHER (forward it) to HERE_BLIND
-   (coordinate it here, without counting the local copy).
-2. ``take_first_answers`` keeps the first reply to each read in ``PendingBatch.fetched``, where it substitutes
-   for the local copy. Later replies are merged with it as usual, into ``PendingBatch.merged``.
+   (coordinate it here, without a local copy; the name has nothing to do with blind writes).
+2. ``take_first_answers`` keeps the first reply to each read in ``PendingBatch.direct_reads``. This *base*
+   substitutes for the local copy. Later replies are merged with it as usual, into ``PendingBatch.merged``.
 3. ``answer_direct`` computes the results once all operations of a client (a *run*) are decided. Until then a
    direct read has no result, whatever its status. The status AGAIN makes a command handler repeat it.
 
@@ -68,21 +68,17 @@ def choose(
     # check for leftover copies below needs them.
     if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or pending.stored is None:
         return
-    is_direct = routes.direct_partitions(span.bucket)
+    allowed_partitions = routes.direct_partitions(span.bucket)
     if (
-        not is_direct
+        not allowed_partitions
         or pending.started_ns < avoided.get(span.bucket.name, 0)
         or not _has_small_records(store, span.bucket)
         # A replica answers a message as a whole, so one cold key would delay the reads of all clients.
         or store.cold_reads.is_active
     ):
         return
-    coordination, kinds, digests, local_status = (
-        batch.routing,
-        batch.kinds,
-        batch.digests,
-        bytes(pending.stored.status),
-    )
+    places, kinds, digests = batch.routing, batch.kinds, batch.digests
+    local_status = bytes(pending.stored.status)
     shift, first = 16 - routes.view.partition_bits, 0
     # Decide separately for each run, which is the operations of one client.
     for stop in pending.stops:
@@ -90,20 +86,22 @@ def choose(
         for i in range(max(first, span.first), min(stop, span.stop)):
             # The leading bits of the digest's first two bytes are the partition.
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
-            if coordination[i] == _OTHER and is_direct[partition]:
+            if places[i] == _OTHER and allowed_partitions[partition]:
                 chosen.append(i)
         # Forward the run after all if it has a write: that goes to its coordinator, and a direct read could
         # reach the replicas first and miss it. Also forward it if this node has a leftover copy of a key, for
         # example from an earlier layout. That copy gets no more writes, so it must not count.
-        for i in range(first, stop if chosen else first):
-            if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
-                chosen = []
-        if chosen and pending.fetched is None:
+        if chosen:
+            for i in range(first, stop):
+                if kinds[i] & _WRITES or (places[i] == _OTHER and local_status[i] != _ABSENT):
+                    chosen = []
+        if chosen and pending.direct_reads is None:
             # ``applied_at`` is normally set when the local replica runs the batch, which it may not do here.
             # The stale-read metric needs it as the time at which the reads began (``read_repair.py``).
-            pending.fetched, pending.applied_at = {}, timestamp_at(store.clock.wall_ms())
+            pending.applied_at = timestamp_at(store.clock.wall_ms())
+            pending.direct_reads = {}
         for i in chosen:
-            coordination[i] = columns.HERE_BLIND
+            places[i] = columns.HERE_BLIND
         first = stop
 
 
@@ -137,28 +135,35 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
     """
-    fetched, coordination = pending.fetched, pending.batch.routing
-    assert fetched is not None
+    bases, places = pending.direct_reads, pending.batch.routing
+    assert bases is not None
     differing, cursor = [], 0
     for position, i in enumerate(memoryview(index).cast("i").tolist()):
         # A direct read sends the fingerprint of an absent key. So a reply that omits the read lacks the key.
         is_listed = cursor < len(differences) and differences[cursor][0] == position
-        answer = differences[cursor] if is_listed else (position, replica.DIFFERENT, b"")
-        cursor += is_listed
-        if coordination[i] != columns.HERE_BLIND:
+        answer = (position, replica.DIFFERENT, b"")
+        if is_listed:
+            answer = differences[cursor]
+            cursor += 1
+        _, status, version_set = answer
+        if places[i] != columns.HERE_BLIND:
             if is_listed:
                 differing.append(answer)
-        elif answer[1] == replica.UNREADABLE or fetched.setdefault(i, answer[2]) != answer[2]:
+        elif status == replica.UNREADABLE:
             # An unreadable record never becomes the base, which would then look like an absent key. It is
             # passed on, so that the reply is not counted.
+            differing.append(answer)
+        elif i not in bases:
+            bases[i] = version_set
+        elif bases[i] != version_set:
             differing.append(answer)
     return differing
 
 
 def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
     """Compute the results of the direct reads in decided runs, from the version sets that replicas sent."""
-    batch, fetched, merged = pending.batch, pending.fetched, pending.merged
-    assert fetched is not None
+    batch, bases, merged = pending.batch, pending.direct_reads, pending.merged
+    assert bases is not None
     chosen = []
     for run in runs:
         direct = [i for i in pending.operations(run) if batch.routing[i] == columns.HERE_BLIND]
@@ -167,14 +172,14 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
         else:
             chosen += direct
     if chosen:
-        # Run the reads as a sub-batch on the fetched version sets, as if these were stored here.
+        # Run the reads as a sub-batch on the bases version sets, as if these were stored here.
         index = array("i", chosen).tobytes()
         sub_batch = batch.pick(index)
         # The kernel needs a batch that has its result columns (``link``), and each bucket's flush timestamp
         # (``lay_out``). The sub-batch has only reads, so ``apply`` stores nothing.
         sub_batch.link()
         store.lay_out(sub_batch)
-        store.apply(sub_batch, read_batch_of([merged.get(i) or fetched[i] for i in chosen]))
+        store.apply(sub_batch, read_batch_of([merged.get(i) or bases[i] for i in chosen]))
         # Copy the results back, through the encoding that forwarded operations use.
         packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
 

@@ -5,32 +5,40 @@ together with the reads. Each replica compares the reads before it merges those 
 of a read is the replicas' version sets, merged with the local version set at that point of the batch.
 ``differences.py`` calls this module once a run has its quorum.
 
-A *run* is the consecutive operations of one client, and an *address* is a key or one element of a collection.
-``kernels/reference/batch.py`` defines the operations. Besides GET, SET and DELETE, these are:
+A *run* is the consecutive operations of one client, and a *record* is a key or one element of a collection.
+A command becomes a fixed sequence of operations (``csrc/redis/resp_fast_path.pxd``):
 
-| operation | effect |
-|---|---|
-| ADD | increments a counter |
-| LOOK | reads a value's expiry and length |
-| KEY | reads a collection's key, whose ``cleared_at`` timestamp hides older elements from later operations |
-| MAKE | creates the collection, if the KEY before it found none |
+| command | operations on the key | then, for each key or element |
+|---|---|---|
+| GET, EXISTS | | GET or LOOK |
+| INCR | | ADD, GET |
+| DEL | | LOOK, DELETE |
+| HGET, HEXISTS | KEY | GET or LOOK |
+| HDEL | KEY | LOOK, DELETE |
+| HSET, SADD, ZADD | KEY, MAKE | LOOK, SET |
+| HINCRBY | KEY, MAKE | ADD, GET |
 
-Many commands are a write plus a read that produces the reply: ADD then GET for INCR, or LOOK then DELETE for
-DEL. The merge may show that such a write had no effect:
+ADD increments a counter, and LOOK reads a value's expiry and length. KEY reads a collection's key, whose
+``cleared_at`` timestamp hides older elements, and MAKE creates the collection if KEY found none. The code
+relies on two facts of this table: every ADD is directly followed by the GET of its record, and the latest KEY
+before an element's read is that of its collection. A status up to NOTHING means that an operation has run.
+
+The merge may show that a write was *ineffective*:
 
 - A delete has missed a value that only other replicas had.
 - An increment went to a counter that other replicas know to be deleted or expired, or to a non-numeric value.
 - An element is older than a delete of its key that only other replicas had.
 
-The command of such a write gets the status AGAIN, so that its handler reruns it, and so do the later commands
-on the same address.
+The command of such a write gets the status AGAIN, so that its handler reruns it. So do the run's later
+commands on the same record, to keep their order.
+
+Invariant: an increment that is part of the merged sum never runs twice. A SET or DELETE may, which is
+harmless: all of a batch's writes to one record here are of one kind, so repeating them in order gives the
+same state. A record with two kinds of writes gets a quorum read before it is written (``updates.py``).
 
 ``pending.merged`` has, by index of a read, the local version set merged with the replies, but only where that
 may change the result. ``pending.after(i)`` is the local version set just after operation i, and
-``batch.set(i)`` the one that a write has produced. A status up to NOTHING means that an operation has run.
-
-Invariant: a write that took effect never runs twice. None is among those later commands, because a key with
-two kinds of writes on one address gets a quorum read before it is written (``updates.py``).
+``batch.set(i)`` the one that a write has produced.
 """
 
 from __future__ import annotations
@@ -49,8 +57,8 @@ from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
 
 _LOOK: Final = struct.Struct("=qq")
 """The result of a LOOK: the value's expiry time and length."""
-_NOTHING: Final = typed.look(b"", 0, 0)
-"""The view of an absent key. The status ``columns.NOTHING`` likewise means that no value was found."""
+_ABSENT: Final = typed.look(b"", 0, 0)
+"""The view of an absent record."""
 
 
 def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms: int) -> list[int]:
@@ -75,43 +83,40 @@ def answer_from_merged(
 ) -> None:
     """Recompute the results of the reads in some runs from the merged version sets."""
     batch = pending.batch
-    # These bytes are common to a key and its elements. A newer key can hide an element on which all replicas
-    # agree, so all reads under the key are recomputed.
-    keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in pending.merged}
+    # The first bytes of a digest are common to a key and its elements. A newer key can hide an element on
+    # which all replicas agree, so all reads under the key are recomputed.
+    halves = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in pending.merged}
     for run in runs:
-        # The addresses at which a write has had no effect.
-        ineffective: set[bytes] = set()
-        key, key_at = _NOTHING, -1
+        # The digests of the records with a write that a handler will repeat.
+        rewritten: set[bytes] = set()
+        key, key_at = _ABSENT, -1
         for i in pending.operations(run):
-            address = batch.digest(i)
-            if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
+            digest = batch.digest(i)
+            if digest[:KEY_DIGEST_BYTES] not in halves or not _is_answered_read(batch, i):
                 continue
             if batch.kinds[i] == columns.KEY:
                 key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).flushed_at, now_ms), i
-                continue
-            if batch.kinds[i] == columns.CONTEXT_GET:
-                result = (
-                    None
-                    if address in ineffective
-                    else run_context(None, batch, now_ms, i, _visible_set(pending, i))
-                )
-                batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
-                continue
-            read = _Read(pending, i, key, key_at, now_ms)
-            # A read that follows an ineffective write, to its address or to its collection's key, must run
-            # again after the handler has repeated that write.
-            if (
-                address in ineffective
-                or (read.kind and batch.digest(key_at) in ineffective)
-                or not read.answer()
-            ):
-                batch.status[i] = columns.AGAIN
-                # An increment that is part of the merged sum stays in effect, and only its read is repeated.
-                if read.write >= 0 and not read.is_counted():
-                    ineffective.add(address)
-                    # A delete keeps its status, because its tombstone still hides some values.
-                    if batch.kinds[read.write] != columns.DELETE:
-                        batch.status[read.write] = columns.AGAIN
+            elif batch.kinds[i] != columns.CONTEXT_GET:
+                read = _Read(pending, i, key, key_at, now_ms)
+                is_key_rewritten = read.is_element and batch.digest(key_at) in rewritten
+                if digest in rewritten or is_key_rewritten or not read.is_answerable():
+                    read.leave_to_handler(rewritten)
+                else:
+                    read.store_result()
+            elif digest in rewritten:
+                batch.answer(i, columns.AGAIN)
+            else:
+                _answer_context_get(pending, i, now_ms, run_context)
+
+
+def _answer_context_get(pending: PendingBatch, i: int, now_ms: int, run_context: RunContext) -> None:
+    """Rerun a get with a causal context, which needs no writer, on the merged version set."""
+    outcome = run_context(None, pending.batch, now_ms, i, _visible_set(pending, i))
+    if outcome is None:
+        pending.batch.answer(i, columns.AGAIN)
+    else:
+        result, _ = outcome
+        pending.batch.answer(i, columns.OK, result)
 
 
 class _Read:
@@ -119,69 +124,78 @@ class _Read:
 
     Args:
         key, key_at: The merged state of the key that the latest KEY operation read, and that operation's
-            index. For an element, they determine whether it is hidden.
-
-    Attributes:
-        kind: For an element, the kind of its collection; 0 for a key.
-        write: The index of the ADD before a GET, or of the DELETE or element SET after a LOOK; -1 if none.
+            index. They are used only for an element, and determine whether it is hidden.
     """
 
     def __init__(self, pending: PendingBatch, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
         batch, name = pending.batch, pending.batch.name(i)
-        element = name[key_bytes(name) :]
         self._pending_batch, self._batch, self._i, self._now_ms = pending, batch, i, now_ms
-        self.kind = element[0] if element else 0
-        self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
-        self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).flushed_at
-        self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
-        # Find the write of the same command: it is adjacent, has the same address, and was executed.
-        if batch.kinds[i] == columns.GET:
-            other, kinds = i - 1, [columns.ADD]
-        else:
-            other, kinds = i + 1, [columns.DELETE, columns.SET] if self.kind else [columns.DELETE]
-        is_pair = 0 <= other < batch.count and batch.digest(other) == batch.digest(i)
-        is_done = is_pair and batch.status[other] <= columns.NOTHING
-        self.write = other if is_done and batch.kinds[other] in kinds else -1
-        self._write_kind = batch.kinds[other] if self.write >= 0 else None
+        # An element's name continues its key's with the kind of its collection, such as ``typed.HASH``.
+        element = name[key_bytes(name) :]
+        self.is_element = bool(element)
+        self._collection_kind = element[0] if element else 0
+        self._key = key
+        self._is_collection_gone = self.is_element and key.kind != self._collection_kind
+        self._may_be_hidden = self.is_element and key_at in pending.merged
+        self._hidden_through = key.cleared_at if self.is_element else pending.bucket(i).flushed_at
+        self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, self.is_element)
+        self._write = _write_of_command(batch, i, is_element=self.is_element)
+        self._write_kind = batch.kinds[self._write] if self._write >= 0 else None
 
-    def answer(self) -> bool:
-        """Store the read's result. Returns False if a handler must answer, or if the write had no effect."""
-        batch, view = self._batch, self._view
-        if self.kind not in (0, self._key.kind):
-            # After the merge, the key is no longer a collection of this kind.
-            if has_value(self._key) or self._write_kind in (columns.SET, columns.ADD):
-                return False
-            view = _NOTHING
-        elif not self._has_effect():
+    def is_answerable(self) -> bool:
+        """Return True if the command's write, if any, is effective, and its reply needs no handler."""
+        if self._is_collection_gone:
+            # A value of another type is an error. An absent key reads as empty, but hides written elements.
+            return not has_value(self._key) and self._write_kind not in (columns.SET, columns.ADD)
+        if not self._is_write_effective():
             return False
-        elif view.kind:
-            # Only a handler can tell whether a collection has any element. After a DELETE it has none.
-            return self._write_kind == columns.DELETE
+        # ``View.kind`` marks a collection. Only a handler can tell whether it has any element, except that it
+        # has none after a DELETE.
+        return not self._view.kind or self._write_kind == columns.DELETE
+
+    def store_result(self) -> None:
+        """Replace the result of a read that ``is_answerable``."""
+        batch = self._batch
+        view = _ABSENT if self._is_collection_gone else self._view
+        if view.kind:
+            # The LOOK before the DELETE of a collection keeps its local result.
+            return
         payload = amounts.visible_value(view)
         if payload is None or (self._write_kind == columns.SET and self._is_first_write()):
             batch.answer(self._i, columns.NOTHING)
             if self._write_kind == columns.DELETE and self._was_already_gone():
                 # Other replicas know that the value was already gone, so the delete reports no removal.
-                batch.status[self.write] = columns.NOTHING
+                batch.status[self._write] = columns.NOTHING
         elif batch.kinds[self._i] == columns.LOOK:
             batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
-        else:
+        elif self._write_kind == columns.ADD:
             # The reply to an increment has no fraction.
-            batch.answer(
-                self._i, columns.OK, payload if self._write_kind is None else payload.partition(b".")[0]
-            )
-        return True
+            batch.answer(self._i, columns.OK, payload.partition(b".")[0])
+        else:
+            batch.answer(self._i, columns.OK, payload)
 
-    def is_counted(self) -> bool:
-        """Return True if this read's increment is part of the merged sum, so that it must not be repeated.
+    def leave_to_handler(self, rewritten: set[bytes]) -> None:
+        """Have a handler repeat the read. If it repeats the write too, add the record to ``rewritten``."""
+        batch = self._batch
+        batch.status[self._i] = columns.AGAIN
+        is_read_enough = self._write_kind is None or (self._write_kind == columns.ADD and self._is_in_sum())
+        if is_read_enough:
+            return
+        rewritten.add(batch.digest(self._i))
+        # A delete keeps its status, because its tombstone still hides some values.
+        if self._write_kind != columns.DELETE:
+            batch.status[self._write] = columns.AGAIN
+
+    def _is_in_sum(self) -> bool:
+        """Return True if the command's increment is part of the merged sum.
 
         It is not if the key has become a collection or a non-numeric string. Nor is it if its series began
         before a delete that this node had missed, because the delete hides the whole series.
         """
-        if self._write_kind != columns.ADD or self._view.kind:
+        if self._view.kind:
             return False
         is_number = amounts.units_of(amounts.visible_value(self._view) or b"") is not None
-        return is_number and _series_begins(self._batch.set(self.write)) > self._view.cleared_at
+        return is_number and _series_begins(self._batch.set(self._write)) > self._view.cleared_at
 
     def _is_first_write(self) -> bool:
         """Return True if the element's only other writes are concurrent, and are ordered after this one.
@@ -190,16 +204,16 @@ class _Read:
         and one of them must count the field.
         """
         pending, i = self._pending_batch, self._i
-        if self.kind != typed.HASH and not are_updates_anywhere(pending.bucket(i).properties):
+        if self._collection_kind != typed.HASH and not are_updates_anywhere(pending.bucket(i).properties):
             # One node coordinates all such writes, so any other write came first, whatever its timestamp.
             return False
-        (own,) = versions.decode(self._batch.set(self.write))[1]
+        _, (own,) = versions.decode(self._batch.set(self._write))
         entries, values = versions.decode(_visible_set(pending, i))
         earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
         # This write is the first if some write is ordered after it, and no earlier one has a live value. The
         # local copy is checked too, because a later write may have replaced its value in the merge.
         return earlier != values and not any(
-            has_value(typed.look(stored, self._hidden_through, self._now_ms, True))
+            has_value(typed.look(stored, self._hidden_through, self._now_ms, self.is_element))
             for stored in (versions.encode(entries, earlier), pending.after(i))
         )
 
@@ -213,18 +227,18 @@ class _Read:
             return self._may_be_hidden
         seen = _visible_set(self._pending_batch, self._i)
         # Elements, counters and the keys of a last-writer-wins bucket (``newest_only``) have no siblings.
-        if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
+        if self.is_element or self._batch.newest_only[self._i] or typed.is_typed(seen):
             return True
         # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
         return not versions.siblings(seen, self._hidden_through, self._now_ms)
 
-    def _has_effect(self) -> bool:
+    def _is_write_effective(self) -> bool:
         """Return True if the command's write is effective in the merged version set, or if it has none."""
         if self._write_kind is None:
             return True
         if self._write_kind == columns.ADD:
-            return self.is_counted()
-        written = self._batch.set(self.write)
+            return self._is_in_sum()
+        written = self._batch.set(self._write)
         if self._write_kind == columns.SET:
             # An element is hidden unless it is newer than the last delete of its collection.
             return versions.timestamp_max(written) > self._hidden_through
@@ -237,7 +251,19 @@ class _Read:
             remaining = versions.keep_newest(remaining)
         if not typed.is_typed(remaining):
             return not versions.siblings(remaining, self._hidden_through, self._now_ms)
-        return not has_value(typed.look(remaining, self._hidden_through, self._now_ms, bool(self.kind)))
+        return not has_value(typed.look(remaining, self._hidden_through, self._now_ms, self.is_element))
+
+
+def _write_of_command(batch: columns.Batch, i: int, *, is_element: bool) -> int:
+    """Return the index of the executed write that belongs to the same command as read ``i``, or -1."""
+    if batch.kinds[i] == columns.GET:
+        write, kinds = i - 1, [columns.ADD]
+    elif is_element:
+        write, kinds = i + 1, [columns.DELETE, columns.SET]
+    else:
+        write, kinds = i + 1, [columns.DELETE]
+    is_pair = 0 <= write < batch.count and batch.digest(write) == batch.digest(i)
+    return write if is_pair and batch.kinds[write] in kinds and batch.status[write] <= columns.NOTHING else -1
 
 
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
@@ -249,7 +275,8 @@ def _is_answered_read(batch: columns.Batch, i: int) -> bool:
 def _series_begins(stored: bytes) -> int:
     """Return the timestamp at which the newest increment's series began; 0 for a set without values.
 
-    A *series* is one actor's sequence of increments, which is stored as a running total.
+    A *series* is a sequence of one node's increments. It is stored as a running total (the kind TOTAL), under
+    an actor ID of its own.
     """
     newest = max(versions.decode(stored)[1], key=lambda value: value.stamp, default=None)
     if newest is None:
@@ -263,7 +290,8 @@ def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> by
     Increments of later batches may reach a replica before the read does. Two clients would then get the same
     sum.
     """
-    if not i or batch.kinds[i - 1] != columns.ADD or not (written := batch.set(i - 1)):
+    is_sum_of_increment = i > 0 and batch.kinds[i - 1] == columns.ADD
+    if not is_sum_of_increment or not (written := batch.set(i - 1)):
         return merged
     # The newest value of the ADD's version set is the running total that it wrote.
     own = max(versions.decode(written)[1], key=lambda value: value.stamp)
@@ -281,30 +309,57 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     A pipeline must never see its own later writes. A replica may have received them before the read, through
     a relay or a repair. A replica that runs an older Sadik version always merges writes first.
     """
-    merged, latest = pending.merged.get(i), memoryview(pending.batch.latest).cast("i")[i]
+    batch, merged = pending.batch, pending.merged.get(i)
     if merged is None:
         return pending.after(i)
-    merged = _without_later_increments(pending.batch, i, merged)
-    # ``latest`` is the batch's last write to this address. Nothing must be removed if it precedes the read,
-    # wrote nothing, or has not reached the replicas that replied.
-    if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
+    merged = _without_later_increments(batch, i, merged)
+    # ``Batch.latest`` has the index of the batch's last write to the same record, or -1.
+    last_write = memoryview(batch.latest).cast("i")[i]
+    final_set = batch.set(last_write) if last_write > i else b""
+    has_later_writes = bool(final_set) and versions.merge(merged, final_set) == merged
+    if not has_later_writes:
         return merged
-    # The merged set includes later writes of this batch. Take them out, and restore what they replaced.
-    own = pending.after(i)
-    newest = versions.timestamp_max(own)
-    later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}
+    local_set = pending.after(i)
+    if batch.kinds[i] == columns.CONTEXT_GET:
+        merged = _with_context_before(merged, local_set, final_set)
+    return _without_later_writes(merged, local_set, final_set)
+
+
+def _without_later_writes(merged: bytes, local_set: bytes, final_set: bytes) -> bytes:
+    """Take the values of the batch's later writes out of a merged set, and restore those that they replaced.
+
+    Suppose that a key is "a" here, and a pipeline runs GET and then SET "b". A replica has a concurrent "x",
+    and gets the SET first. The merge is then {"b", "x"}, and the GET must see {"a", "x"}.
+
+    Args:
+        local_set, final_set: The local version set at the read, and after the batch's last write.
+    """
+    read_at = versions.timestamp_max(local_set)
+    entries, merged_values = versions.decode(merged)
+    _, local_values = versions.decode(local_set)
+    _, final_values = versions.decode(final_set)
+    later_dots = {(value.actor, value.stamp) for value in final_values if value.stamp > read_at}
+    kept: dict[tuple[int, int], versions.Value] = {}
+    for value in sorted([*local_values, *merged_values], key=lambda value: value.stamp):
+        if (value.actor, value.stamp) not in later_dots:
+            # The running totals of one series share a slot, so only the newest one stays.
+            kept[value.actor, 0 if value.kind == typed.TOTAL else value.stamp] = value
+    return versions.encode(entries, sorted(kept.values()))
+
+
+def _with_context_before(merged: bytes, local_set: bytes, final_set: bytes) -> bytes:
+    """Set the vector clock of a merged set back to before the batch's later writes.
+
+    A context must not cover writes that its client has not seen. The arguments are those of
+    ``_without_later_writes``.
+    """
+    read_at, local_clock = versions.timestamp_max(local_set), dict(versions.context(local_set))
     entries, values = versions.decode(merged)
-    if pending.batch.kinds[i] == columns.CONTEXT_GET:
-        # The context must not cover the later writes, which its client does not see.
-        earlier = dict(versions.context(own))
-        clock = dict(entries) | {
-            actor: earlier.get(actor, 0) for actor, timestamp in versions.context(last) if timestamp > newest
-        }
-        values = [value for value in values if value.stamp <= clock[value.actor]]
-        entries = [entry for entry in clock.items() if entry[1]]
-    seen: dict[tuple[int, int], versions.Value] = {}
-    for value in sorted([*versions.decode(own)[1], *values], key=lambda value: value.stamp):
-        if (value.actor, value.stamp) not in later:
-            # Keep only the newest running total of each series of increments.
-            seen[value.actor, 0 if value.kind == typed.TOTAL else value.stamp] = value
-    return versions.encode(entries, sorted(seen.values()))
+    clock = dict(entries)
+    for actor, timestamp in versions.context(final_set):
+        if timestamp > read_at:
+            clock[actor] = local_clock.get(actor, 0)
+    return versions.encode(
+        [(actor, timestamp) for actor, timestamp in clock.items() if timestamp],
+        [value for value in values if value.stamp <= clock[value.actor]],
+    )

@@ -28,7 +28,9 @@ from sadik.storage.cold_reads import ColdRead
 _CALLS_MAX: Final = 64
 """The limit on prefetches in flight, as a caller and as a replica. Other calls need the remaining slots."""
 _RECORDS_MAX: Final = 1024
+"""Limits the size of the messages. Further records are fetched only on this node."""
 _TIMEOUT_MS: Final = 1000
+"""How long a call without a reply counts towards ``_CALLS_MAX``. No request waits for this timeout."""
 _GRACE_S: Final = 0.002
 """The time that the other replicas get in addition, for their round trip."""
 
@@ -53,10 +55,13 @@ class Prefetcher:
             await asyncio.wait(waiting, timeout=loop.time() - started_s + _GRACE_S)
 
     def _ask_replicas(self, bucket: Bucket, digests: list[bytes]) -> list[asyncio.Future[None]]:
-        view, replies = self._view(), []
+        view = self._view()
+        if view.alone:
+            return []
+        replies = []
         targets = view.targets(bucket.properties.n, bucket.name)
         shares: dict[int, list[bytes]] = {}
-        for digest in () if view.alone else digests:
+        for digest in digests:
             for number in selection.live_primaries_of(targets, view.partition_of(digest)):
                 shares.setdefault(number, []).append(digest)
         for number, share in shares.items():

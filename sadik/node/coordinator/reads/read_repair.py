@@ -4,14 +4,23 @@
 batch, and ``merged_reads.py`` answers the clients from the result. When the batch ends, ``find_stale`` lists
 the merged version sets that each replica lacks. A ``ReadRepair`` policy may skip some of these repairs.
 
-A replica replies only with the version sets whose fingerprints differ from the coordinator's. So a replica
-that has replied, but is missing from ``PendingBatch.remote_sets``, has the same copy as this node.
-``pending.before`` and ``pending.after`` return that local copy as it was before the batch, and after one of
-its operations.
+A replica replies only with the version sets whose fingerprints differ from the coordinator's *base* copy.
+That is normally its local copy. In a *direct read* the coordinator is not a replica of the key, and the first
+reply serves as the base (``direct_reads.py``). The state is in the ``PendingBatch``, by index of a read:
+
+| field | holds |
+|---|---|
+| ``before(i)`` | the base as it was before the batch |
+| ``after(i)`` | the base with the batch's writes up to operation i |
+| ``merged`` | ``after(i)`` merged with the replies, if that may change the result |
+| ``answered`` | the primaries that have replied, each with the reads that it was sent |
+| ``remote_sets`` | by node, its version set if that differs, or None if it cannot read the record |
+
+A primary that has replied, but has no entry in ``remote_sets``, is treated as equal to the base. Either it is
+equal, or its difference is deliberately ignored (``_has_final_sum``, ``_differs_by_own_writes``).
 
 A *late* reply arrives after its read was decided. Its client usually has the result by then, but it still
-serves read repair. ``Batch.latest`` has for each operation the index of the batch's last write to the same
-record, or -1.
+serves read repair.
 """
 
 from __future__ import annotations
@@ -29,9 +38,9 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
-from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch, QuorumResult
 from sadik.node.coordinator.reads.direct_reads import Differences
-from sadik.node.data.items import Item, is_flushed_or_expired
+from sadik.node.data.items import Item, is_flushed_or_expired, key_name_of, key_of
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
@@ -88,61 +97,62 @@ def merge_differences(
         One byte per read in ``index``, which is 1 if the reply counts towards its quorum.
     """
     indices = np.frombuffer(index, np.int32).tolist()
-    is_counted = bytearray(b"\1") * len(indices)
+    counts_for = bytearray(b"\1") * len(indices)
     undecided = pending.tally.undecided(index)
     remote_sets = pending.remote_sets.setdefault(node, {})
-    flushed_at, last_write = (
-        memoryview(pending.batch.flushed_at).cast("Q"),
-        memoryview(pending.batch.latest).cast("i"),
-    )
     for position, status, remote_set in differences:
-        i, readable = indices[position], status != replica.UNREADABLE
-        if (
-            not undecided[position]
-            and last_write[i] >= 0
-            and pending.batch.kinds[last_write[i]] == columns.ADD
-        ):
-            # INCR is an ADD, followed by this GET of the sum. A late reply may have increments that the
-            # quorum did not see, and ``differences.py`` would pass them on to other batches. But the sum is
-            # final once it has its quorum, because later increments may have been answered since.
+        i = indices[position]
+        is_late, is_readable = not undecided[position], status != replica.UNREADABLE
+        if is_late and _has_final_sum(pending.batch, i):
             continue
         try:
-            # ``fetched`` has the direct reads, for which ``before`` is another replica's copy. It says
-            # nothing about the writes of this node.
-            has_local_copy = i not in (pending.fetched or ())
-            if (
-                readable
-                and has_local_copy
-                and _differs_by_own_writes(
-                    remote_set, pending.before(i), store, pending.applied_at, in_flight_since
-                )
-            ):
+            if is_readable and _differs_by_own_writes(pending, i, remote_set, store, in_flight_since):
                 continue
             known = pending.merged.get(i) or pending.after(i)
             merged = versions.merge(known, remote_set)
         except SadikError as error:
             log.warning("node %s sent a version set that cannot be merged: %s", node, error)
-            readable = False
+            is_readable = False
         else:
-            if not undecided[position] and _proves_stale(pending, i, remote_set, known):
-                instruments.stale_reads.value += 1
-            # The result also changes if this node has learned of a flush since it read its own version set,
-            # possibly from this replica.
-            if merged != known or (known and pending.bucket(i).flushed_at > flushed_at[i]):
+            if is_late:
+                _count_if_stale(pending, i, remote_set, known, instruments.stale_reads)
+            if merged != known or (known and _is_flushed_since_read(pending, i)):
                 pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
                 # A timestamp above the limit comes from a wrong clock, which this node must not follow.
                 if (timestamp := versions.timestamp_max(remote_set)) <= store.hybrid.limit():
                     store.hybrid.advance(timestamp)
-        remote_sets[i] = remote_set if readable else None
-        is_counted[position] = readable
-    if not all(is_counted):
+        remote_sets[i] = remote_set if is_readable else None
+        counts_for[position] = is_readable
+    if not all(counts_for):
         pending.reasons.append((node, "cannot read its record"))
-    return bytes(is_counted)
+    return bytes(counts_for)
+
+
+def _last_write(batch: columns.Batch, i: int) -> int:
+    """Return the index of the batch's last write to the record of operation ``i``, or -1."""
+    return memoryview(batch.latest).cast("i")[i]
+
+
+def _is_flushed_since_read(pending: PendingBatch, i: int) -> bool:
+    """Return True if this node has learned of a flush since its local read, which changes the result."""
+    return pending.bucket(i).flushed_at > memoryview(pending.batch.flushed_at).cast("Q")[i]
+
+
+def _has_final_sum(batch: columns.Batch, i: int) -> bool:
+    """Return True if a decided read is of a counter that its batch increments, so that its sum is final.
+
+    INCR is an ADD and a GET. ``differences.py`` copies what a reply adds to such a GET into the local replica
+    and into the later INCRs in flight. A late reply must not do that. Suppose that three batches increment a
+    counter, the first and the third have returned 1 and 3, and the second still waits for its quorum. If a
+    late reply to the first now brought an unknown increment, the second would return 3 as well.
+    """
+    last_write = _last_write(batch, i)
+    return last_write >= 0 and batch.kinds[last_write] == columns.ADD
 
 
 def _differs_by_own_writes(
-    remote_set: bytes, before: bytes, store: Store, applied_at: int, in_flight_since: int
+    pending: PendingBatch, i: int, remote_set: bytes, store: Store, in_flight_since: int
 ) -> bool:
     """Return True if a replica differs only by recent writes of this node, so that it can be ignored.
 
@@ -151,57 +161,60 @@ def _differs_by_own_writes(
     give both clients 2.
 
     The replica may also be behind by writes that are still in flight to it. It then needs no repair.
-
-    ``typed.is_ahead(a, b, actor, since, ...)`` is True if ``a`` has writes that ``b`` lacks, and all of them
-    are writes of ``actor`` from the timestamp ``since`` on.
-
-    Args:
-        before: The local version set before the batch; empty if this node has no readable copy.
-        applied_at: When the local replica ran the batch. It is 0 for the quorum read of an update.
-        in_flight_since: As in ``merge_differences``.
     """
+    if i in (pending.direct_reads or ()):
+        # The base is another replica's copy, which says nothing about the writes of this node.
+        return False
+    local_set = pending.before(i)
+    if pending.applied_at:
+        # A client's read, which ran at this time.
+        is_ahead = _adds_only_own_writes(remote_set, local_set, store, since=pending.applied_at)
+    elif local_set:
+        # An update's quorum read has no such time. But the local copy has all earlier writes of this node, so
+        # one that it lacks came after the read, whatever its timestamp.
+        is_ahead = _adds_only_own_writes(remote_set, local_set, store, since=0)
+    else:
+        # Without a readable copy, the write may be an old one. If it were ignored, the key would seem absent.
+        is_ahead = False
+    if is_ahead or not in_flight_since:
+        return is_ahead
+    lacks_writes_in_flight = _adds_only_own_writes(local_set, remote_set, store, since=in_flight_since)
+    # The merge shows that the replica has no other writes either, which this node would need.
+    return lacks_writes_in_flight and versions.merge(local_set, remote_set) == local_set
+
+
+def _adds_only_own_writes(newer: bytes, older: bytes, store: Store, *, since: int) -> bool:
+    """Return True if ``newer`` has writes that ``older`` lacks, all by this node and from ``since`` on."""
     # An increment is backdated, so its timestamp may lie this far below the time at which it ran.
-    actor, backdated_max = store.actor, timestamp_at(store.backdating.reach_ms)
-    # Without ``applied_at``, only the local copy shows that a write came after the read: it has all earlier
-    # writes of this node. Without either, an old write would be ignored, and its key would read as missing.
-    if (before or applied_at) and typed.is_ahead(remote_set, before, actor, applied_at, backdated_max):
-        return True
-    # The same test in the other direction. It allows the replica to have other writes that this node lacks,
-    # so the merge must rule those out.
-    is_behind = in_flight_since > 0 and typed.is_ahead(
-        before, remote_set, actor, in_flight_since, backdated_max
-    )
-    return is_behind and versions.merge(before, remote_set) == before
+    backdated_max = timestamp_at(store.backdating.reach_ms)
+    return typed.is_ahead(newer, older, store.actor, since, backdated_max)
 
 
-def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> bool:
-    """Return True if a reply that arrived after the quorum is the first to prove a read stale.
+def _count_if_stale(
+    pending: PendingBatch, i: int, late_set: bytes, known: bytes, stale_reads: CounterChild
+) -> None:
+    """Count a read as stale, at most once, if a late reply proves it so.
 
-    The proof is a write that is newer than the read's result, but older than the read itself.
-
-    Each actor's vector clock entry is checked separately, so a write that began after the read does not mask
-    an earlier write of another actor. Increments prove nothing, because their dots are backdated.
+    The proof is a write that is newer than the read's result, but older than the read itself. Each actor's
+    vector clock entry is checked separately, so a write that began after the read does not mask an earlier
+    write of another actor. Increments prove nothing, because their dots are backdated.
 
     Args:
-        late, known: The version set in the reply, and the merge of all earlier ones.
+        late_set, known: The version set in the reply, and the merge of all earlier ones.
     """
-    if pending.returned_sets is None:
-        pending.returned_sets = {}
-    # At the first late reply, ``known`` is the quorum's result. It is remembered, because ``known`` later
-    # includes the late replies. None replaces it once the read is counted as stale, so that it counts only
-    # once.
-    returned = pending.returned_sets.setdefault(i, known)
-    if returned is None or not late:
-        return False
-    newest = versions.timestamp_max(returned) if returned else 0
-    entries, values = versions.decode(late)
-    series = {value.actor for value in values if value.kind == typed.TOTAL}
-    if not any(
-        newest < timestamp < pending.applied_at for actor, timestamp in entries if actor not in series
-    ):
-        return False
-    pending.returned_sets[i] = None
-    return True
+    if pending.quorum_results is None:
+        pending.quorum_results = {}
+    # Only at the first late reply is ``known`` the quorum's result. Afterwards it includes late replies.
+    result = pending.quorum_results.setdefault(i, QuorumResult(known))
+    if result.is_stale or not late_set:
+        return
+    newest = versions.timestamp_max(result.version_set) if result.version_set else 0
+    entries, values = versions.decode(late_set)
+    incrementers = {value.actor for value in values if value.kind == typed.TOTAL}
+    timestamps = [timestamp for actor, timestamp in entries if actor not in incrementers]
+    if any(newest < timestamp < pending.applied_at for timestamp in timestamps):
+        result.is_stale = True
+        stale_reads.value += 1
 
 
 def find_stale(
@@ -225,7 +238,10 @@ def find_stale(
         copies = _selected(policy, pending, copies)
     for _, node, item, cause in copies:
         repaired[cause].value += 1
-        (own if cause == "own" else stale.setdefault(node, [])).append(item)
+        if cause == "own":
+            own.append(item)
+        else:
+            stale.setdefault(node, []).append(item)
     return own, stale
 
 
@@ -233,13 +249,12 @@ def _selected(policy: PolicyGuard, pending: PendingBatch, copies: list[_StaleCop
     """Remove the repairs that the policy declines. It is offered only those that are safe to skip."""
     optional: dict[_StaleCopy, Repair] = {}
     for copy in copies:
-        bucket, (_, name, merged) = pending.bucket(copy.operation), copy.item
-        # After the bucket, a name has the key's length (2 bytes), the key, and possibly an element.
-        key = name[len(bucket.prefix) + 2 :]
-        is_element = len(key) != int.from_bytes(name[len(bucket.prefix) :][:2])
-        if copy.cause != "unreadable" and not is_element and not _may_delete(merged):
+        _, name, merged = copy.item
+        is_element = key_name_of(name) != name
+        if copy.cause != "unreadable" and not is_element and not _may_hide_data(merged):
             is_missing = not pending.after(copy.operation) if copy.cause == "own" else copy.cause == "missing"
-            optional[copy] = Repair(bucket.name, key, copy.node, is_missing, len(merged))
+            bucket = pending.bucket(copy.operation)
+            optional[copy] = Repair(bucket.name, key_of(name), copy.node, is_missing, len(merged))
     if not optional:
         return copies
     offered = tuple(optional.values())
@@ -252,9 +267,9 @@ def _selected(policy: PolicyGuard, pending: PendingBatch, copies: list[_StaleCop
     return [copy for copy in copies if optional.get(copy) not in skipped]
 
 
-def _may_delete(merged: bytes) -> bool:
+def _may_hide_data(merged: bytes) -> bool:
     """Return True if a version set may hide data, which could reappear if a policy skipped its repair."""
-    values = versions.decode(merged)[1]
+    _, values = versions.decode(merged)
     # The flags mark a tombstone, and a kind other than 0 marks a counter or collection, whose delete or
     # expiry hides other data.
     return not values or any(value.flags or value.kind or value.expires_at_ms >= 0 for value in values)
@@ -262,16 +277,18 @@ def _may_delete(merged: bytes) -> bool:
 
 def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_StaleCopy]:
     """Yield each copy that differs from the merged version set, on this node and on those that replied."""
-    batch, last_write = pending.batch, memoryview(pending.batch.latest).cast("i")
+    batch = pending.batch
     answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in pending.answered]
     # Repair each record once, although a pipeline of INCR has many reads of it.
     handled: set[tuple[bytes, bytes | None]] = set()
     for i in sorted({i for remote_sets in pending.remote_sets.values() for i in remote_sets}):
         digest = batch.digest(i)
         repair_key = digest, pending.merged.get(i)
-        if repair_key in handled or (last_write[i] >= 0 and batch.status[last_write[i]] == columns.OK):
-            # If the batch also wrote the key, replicas mostly differ by concurrent writes, which the
-            # coordinators of those writes will deliver.
+        # If the batch also wrote the key, replicas mostly differ by concurrent writes, which the coordinators
+        # of those writes will deliver.
+        last_write = _last_write(batch, i)
+        is_written = last_write >= 0 and batch.status[last_write] == columns.OK
+        if is_written or repair_key in handled:
             continue
         handled.add(repair_key)
         base = pending.after(i)
