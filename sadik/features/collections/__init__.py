@@ -9,7 +9,7 @@ An element's digest shares its first half with the key's digest, so a collection
 collection_cache.py     the in-memory index of each collection in use
 preloading.py           loads large collections into that cache in advance
 quorum_reads.py         reads a whole collection from R replicas
-comparison.py           the fast path of such a read
+comparison.py           its first attempt, with fingerprints and deltas
 replica_clocks.py       reads the replicas' clocks before a large delete
 remote_copies.py        the data that a transaction has fetched from other nodes
 used_elements.py        a transaction's state for the elements of one key

@@ -3,6 +3,17 @@
 Deleting, overwriting or expiring a collection *ends* it: this only raises the key's clear timestamp
 (``cleared_at``), which hides the elements up to it. ``collector.py`` queues such keys in ``HiddenElements``,
 which removes their elements page by page.
+
+An element may be newer than the clear timestamp, if its writer had not seen the delete. This replica then
+*revives* the key: it writes and replicates a new *head*, the value that makes the key a collection
+(``revival.py``). That does not undo the delete, because the head keeps the clear timestamp.
+
+A delete is final, but an expiry is not, because this replica may have missed an EXPIRE that extended the TTL.
+So an expiry counts only if it had passed when other replicas *confirmed* the key's record, by a quorum read:
+
+* Elements are removed only for a confirmed expiry. That is one before ``confirmed_ms``, or one whose value
+  has already been replaced by a tombstone, which a collector writes only after a confirmation.
+* A key is revived only for an expiry before ``confirmed_ms``. Its tombstone is not enough.
 """
 
 from __future__ import annotations
@@ -14,8 +25,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from sadik.features.collections.pruning import is_expired, is_unconfirmed
-from sadik.features.collections.revival import Reviver, newer_kind
+from sadik.features.collections.pruning import is_expiry_unconfirmed, is_key_expired
+from sadik.features.collections.revival import Reviver, hidden_in, newer_kind
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
@@ -25,7 +36,7 @@ from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sweeping import ToLeaders, TombstoneSweeper
 from sadik.node.ranges import range_of
 from sadik.storage.cold_reads import ColdRead
-from sadik.storage.engine import Entry, PackedScan
+from sadik.storage.engine import Entry
 
 _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -43,13 +54,28 @@ def _may_hold_elements(store: Store, bucket: Bucket) -> bool:
     return store.engine.count(bucket.space | ELEMENTS) > 0 or len(store.buckets.by_name) > _COUNTED_BUCKETS
 
 
+def _may_revive(stored: bytes, bucket: Bucket, at_ms: int, confirmed_ms: int) -> bool:
+    """Return True if a key has no value at ``at_ms``, because of a delete or of a confirmed expiry.
+
+    Suppose that the key expires here at second 10, but an EXPIRE that this node has missed extends it, and
+    SADD follows at second 20. Reviving the key would write a head that clears it up to second 10, and all
+    replicas would lose the older elements.
+    """
+    if has_value(typed.look(stored, bucket.flushed_at, at_ms)):
+        return False
+    if not is_key_expired(stored, bucket.flushed_at, at_ms):
+        return True
+    # Without a confirmation, use the time -1, which is before any expiry.
+    return is_key_expired(stored, bucket.flushed_at, confirmed_ms or -1)
+
+
 @dataclass(slots=True)
 class _ClearedKey:
     """A queued key that may be hiding elements.
 
     Attributes:
         since_ms: A Unix time at or before the delete or expiry that hid them. A purge proof for an earlier
-            time need not wait for this key (``has_cleared``).
+            time need not wait for this key.
         after: The digest of the last element that was read; empty before the first page.
         cleared_at: The key's clear timestamp when the first page was read.
         again_ms: If the key was queued again after the first page, the ``since_ms`` of a second pass.
@@ -66,8 +92,6 @@ class _ClearedKey:
 
 class HiddenElements:
     """Removes the elements of collections that were deleted or overwritten, or have expired.
-
-    An expiry counts only if it had passed when the other replicas confirmed the key's record.
 
     Args:
         to_leaders: Takes the garbage of strongly consistent buckets, which only their leaders remove.
@@ -86,7 +110,7 @@ class HiddenElements:
         self._keys: OrderedDict[bytes, _ClearedKey] = OrderedDict()
         # For large live collections, the clear timestamp up to which elements were removed. Without it each
         # EXPIRE would cost a read of all elements.
-        self._cleared: dict[bytes, int] = {}
+        self._removed_up_to: dict[bytes, int] = {}
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -106,41 +130,47 @@ class HiddenElements:
             queued.again_ms = since_ms
         queued.confirmed_ms = max(queued.confirmed_ms, confirmed_ms)
 
-    def has_cleared(self, since_ms: int) -> bool:
-        """Return True if no queued key may have hidden elements at ``since_ms``.
+    def has_finished_keys_ended_by(self, time_ms: int) -> bool:
+        """Return True if no key in the queue can have ended at or before ``time_ms``.
 
-        Until then the key's tombstone must not be purged on any replica. That replica could recreate the key
-        without a clear timestamp, and the elements that are left here would reappear.
+        Until then no replica may purge the tombstones of that time. It could recreate such a key without a
+        clear timestamp, and the elements that are left here would reappear.
         """
         times = (time for key in self._keys.values() for time in (key.since_ms, key.again_ms))
-        return all(time is None or time > since_ms for time in times)
+        return all(time is None or time > time_ms for time in times)
 
     def step(self, now_ms: int) -> bool:
         """Process a page of elements; False if no key is queued. A ``StorageError`` leaves keys queued."""
-        engine, flushed = self._store.engine, self._store.buckets.retiring
+        engine = self._store.engine
+        # The records of flushed buckets are discarded as a whole, so the scan skips their spaces.
+        skipped_spaces = self._store.buckets.retiring
         # By the N of their buckets, the digests and fingerprints of the elements to remove.
         hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         # Each processed key with the digest up to which it was scanned, which is empty if it is finished.
         reached: list[tuple[bytes, bytes]] = []
-        count, size = _STEP_ELEMENTS, _PAGE_BYTES
+        elements_left, bytes_left = _STEP_ELEMENTS, _PAGE_BYTES
         # Reread the keys' records for each page, because a later expiry may have arrived.
         waiting = list(islice(self._keys.items(), _PAGE_COLLECTIONS))
         key_sets = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
         for (digest, queued), key_set in zip(waiting, key_sets, strict=False):
-            if count <= 0 or size <= 0:
+            if elements_left <= 0 or bytes_left <= 0:
                 break
             bucket = self._store.buckets.of_record(queued.name)
-            stored, at_ms = key_set or b"", now_ms
-            if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
+            stored = key_set or b""
+            at_ms = now_ms
+            if not bucket.is_strong and is_expiry_unconfirmed(stored, bucket.flushed_at, now_ms):
                 # Evaluate the key as of its confirmation, so that an unconfirmed expiry removes nothing.
                 at_ms = min(now_ms, queued.confirmed_ms)
-            if not (cleared_at := self._cleared_at_of(digest, stored, bucket, at_ms)):
+            cleared_at = self._cleared_at_of(digest, stored, bucket, at_ms)
+            if not cleared_at:
                 reached.append((digest, b""))
                 continue
             if not queued.after:
                 queued.cleared_at = cleared_at
             first, last = range_of(digest)
-            scan = partial(engine.scan_packed, queued.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
+            scan = partial(
+                engine.scan_packed, queued.after or first, last, _PAGE_KEYS, _PAGE_BYTES, skipped_spaces
+            )
             try:
                 page = self._store.cold_reads.in_step(scan)
             except ColdRead:
@@ -148,13 +178,18 @@ class HiddenElements:
                 if not reached:
                     raise
                 break
-            count, size = count - page.taken, size - len(page.values)
+            elements_left -= page.taken
+            bytes_left -= len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
-            if not bucket.is_strong:
-                cleared_at = self._revive_if_newer(digest, queued, stored, cleared_at, page, at_ms)
-            # ``page[1:6]`` is the columns ``digests``, ``name_lengths``, ``value_lengths``, ``names`` and
-            # ``values``.
-            digests, fingerprints = versions.hidden_elements(*page[1:6], queued.name, cleared_at)
+            remove_up_to = cleared_at
+            if not bucket.is_strong and _may_revive(stored, bucket, at_ms, queued.confirmed_ms):
+                bound = self._removal_bound(stored, bucket, cleared_at, at_ms)
+                kind = newer_kind(page, queued.name, bound, at_ms)
+                if kind:
+                    self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
+                else:
+                    remove_up_to = bound
+            digests, fingerprints = hidden_in(page, queued.name, remove_up_to)
             if digests and bucket.is_strong:
                 self._to_leaders(
                     [entry for entry in engine.entries(b"".join(digests)) if entry.value], now_ms
@@ -171,47 +206,24 @@ class HiddenElements:
             self._advance(digest, after)
         return bool(reached)
 
-    def _revive_if_newer(
-        self,
-        digest: bytes,
-        queued: _ClearedKey,
-        stored: bytes,
-        cleared_at: int,
-        page: PackedScan,
-        now_ms: int,
-    ) -> int:
-        """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to.
+    def _removal_bound(self, stored: bytes, bucket: Bucket, cleared_at: int, at_ms: int) -> int:
+        """Return the timestamp up to which an ended key's elements are removed. Newer ones revive the key.
 
-        ``stored`` is the version set of the key, and ``now_ms`` the time at which it is evaluated.
+        After an expiry this is *above* the clear timestamp, by the clock skew. A node with a fast clock may
+        have written an element before the expiry, but with a timestamp after it.
         """
-        flushed_at = self._store.buckets.of_record(queued.name).flushed_at
-        if has_value(typed.look(stored, flushed_at, now_ms)):
-            return cleared_at
-        has_expired = is_expired(stored, flushed_at, now_ms)
-        if has_expired and not is_expired(stored, flushed_at, queued.confirmed_ms or -1):
-            # The expiry had not passed when the other replicas confirmed the key, or they were never asked
-            # (-1 is before any expiry). Suppose that the key expires here at second 10, but an EXPIRE that
-            # this node has missed extends it, and SADD follows at second 20. Reviving the key would write a
-            # head that clears it up to second 10, and all replicas would lose the older elements.
-            return cleared_at
-        # A node with a fast clock may have written an element before the expiry, with a timestamp after it.
-        # So after an expiry, only an element beyond the clock skew revives the key, and the others go.
-        last = cleared_at + self._skew if has_expired else cleared_at
-        if kind := newer_kind(page, queued.name, last, now_ms):
-            self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
-            return cleared_at
-        return last
+        return cleared_at + self._skew if is_key_expired(stored, bucket.flushed_at, at_ms) else cleared_at
 
-    def _cleared_at_of(self, digest: bytes, stored: bytes, bucket: Bucket, now_ms: int) -> int:
+    def _cleared_at_of(self, digest: bytes, stored: bytes, bucket: Bucket, at_ms: int) -> int:
         """Return the timestamp up to which a key's version set hides elements; 0 if none is left."""
-        kind, _, cleared_at = typed.glance(stored, bucket.flushed_at, now_ms, False)[:3]
-        # What only a flush hides is left to the full scan. A live collection (``kind``) needs no second pass
-        # for a clear timestamp that an earlier one has applied.
-        return (
-            0
-            if cleared_at <= bucket.flushed_at or (kind and self._cleared.get(digest) == cleared_at)
-            else cleared_at
-        )
+        kind, _, cleared_at, _, _, _, _ = typed.glance(stored, bucket.flushed_at, at_ms, element=False)
+        # What only a flush hides is left to the full scan.
+        if cleared_at <= bucket.flushed_at:
+            return 0
+        # A live collection needs no second pass for a clear timestamp that an earlier one has applied.
+        if kind and self._removed_up_to.get(digest) == cleared_at:
+            return 0
+        return cleared_at
 
     def _advance(self, digest: bytes, after: bytes) -> None:
         """Record the scan position of a key. An unfinished key moves to the back of the queue."""
@@ -225,7 +237,7 @@ class HiddenElements:
         if queued.after:
             # The pass took several pages. Remember the first page's clear timestamp, because a later and
             # higher one was not applied to the earlier pages.
-            _remember(self._cleared, digest, queued.cleared_at)
+            _remember(self._removed_up_to, digest, queued.cleared_at)
         if queued.again_ms is not None:
             self._keys[digest] = _ClearedKey(queued.name, queued.again_ms, confirmed_ms=queued.confirmed_ms)
 
@@ -235,11 +247,6 @@ class CollectionSweeper(TombstoneSweeper):
 
     It also remembers when a long-lived collection was last used, which its purged tombstones no longer show.
     ``collector.py`` keeps the head of an empty collection while it is in use.
-
-    It uses three fields of ``TombstoneSweeper``. A purge proof raises ``_requested_ms`` to have all keys
-    checked that were dead at that Unix time. ``_swept_ms`` is the time for which a finished sweep has done
-    so. In the buckets of ``_hiding``, ``_purgeable`` also gets the dead keys that still have elements, even
-    if their tombstones are too young to be purged.
     """
 
     def __init__(self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders) -> None:
@@ -263,10 +270,14 @@ class CollectionSweeper(TombstoneSweeper):
 
     def _begin(self) -> bool:
         """Begin a sweep, and note the buckets whose tombstones may still hide elements."""
-        if has_begun := super()._begin():
-            # Only a sweep that a purge proof has requested looks for elements behind young tombstones.
-            buckets = self._store.buckets.by_name.values() if self._requested_ms > self._swept_ms else ()
-            self._hiding = {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
+        has_begun = super()._begin()
+        if has_begun:
+            # In these buckets ``_purgeable`` also gets the dead keys whose tombstones are too young to be
+            # purged, if they still have elements. Only a purge proof needs that.
+            buckets = self._store.buckets.by_name.values() if self._is_requested() else ()
+            self._examine_keys_with_elements(
+                {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
+            )
         return has_begun
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
@@ -278,11 +289,14 @@ class CollectionSweeper(TombstoneSweeper):
             return old
         # A key's tombstone stays while it has elements, which may have arrived after the delete.
         hiding: set[bytes] = set()
-        for entry in entries if _may_hold_elements(store, bucket) else ():
-            if store.engine.scan(*range_of(entry.digest), 1, 1, bucket.space | ELEMENTS):
-                # The previous sweep has dealt with the keys that were dead at ``_swept_ms``.
-                self._hidden.add(entry, bucket, self._swept_ms + 1)
-                hiding.add(entry.digest)
+        if _may_hold_elements(store, bucket):
+            for entry in entries:
+                after, last = range_of(entry.digest)
+                if store.engine.scan(after, last, count=1, bytes_max=1, space=bucket.space | ELEMENTS):
+                    # Earlier sweeps have queued the keys that ended before this time. A later time would let
+                    # a proof pass while this key still has its elements.
+                    self._hidden.add(entry, bucket, since_ms=self._unswept_since_ms())
+                    hiding.add(entry.digest)
         return [entry for entry in super()._purgeable(entries, bucket) if entry.digest not in hiding]
 
 

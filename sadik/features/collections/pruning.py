@@ -1,20 +1,27 @@
-"""Pure functions that remove garbage from the version sets of elements, and detect or undo a key's expiry.
+"""Pure functions that remove garbage from the version sets of elements, and detect a key's expiry.
 
-``collector.py``, ``hidden_elements.py`` and ``revival.py`` call them. ``stored`` is an encoded version set,
-and ``entries`` and ``values`` are its decoded vector clock and siblings. ``kernels/reference/typed.py`` has
-the rules for these terms:
+Each replica prunes its own copy, and may have missed writes. The invariant is that pruning commutes with
+merging: after any later merge, a client sees the same as if nothing had been pruned. So pruning creates no
+new dot. ``prune_field`` is for the elements that are ``is_timed``, and ``prune_element`` for all others.
 
-* The *clear timestamp* (``cleared_at``) of a key hides all its elements up to that timestamp.
-* A *head* is the value that holds the expiry of a collection, a counter or a hash field.
-* A *total* is the sum of one node's increments of a counter, as in a PN-counter. It covers one
-  *series* of increments, and has an actor of its own.
-* A *dead head* is the tombstone that replaces an expired value of a hash field. It keeps that expiry.
+``stored`` is an encoded version set, and ``entries`` and ``values`` are its decoded vector clock and
+siblings. Tombstones below ``tombstone_horizon``, and clock entries below ``entry_horizon``, may be purged.
+Besides strings and tombstones, an element may have these values:
 
-``typed.glance(stored, floor, now_ms, is_element)`` reads a version set as a client would see it at
-``now_ms``, without the values up to the timestamp ``floor``. Its result begins with the kind, the expiry and
-the clear timestamp. Reading at time 0 shows the state in which nothing has expired yet.
+* A *total* is the sum of one node's increments of a counter, as in a PN-counter. It covers one *series* of
+  increments, and has an actor of its own.
+* A *head* is written by HEXPIRE or HPERSIST. It holds a field's expiry, and repeats its string if it has one.
+* A *dead head* is the tombstone that replaces an expired string or head. It keeps that expiry.
 
-Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may be purged.
+A reader (``kernels/reference/typed.py``) applies these rules to an element:
+
+1. All values up to the *clear timestamp* (``cleared_at``) of the element's key are hidden.
+2. The newest string wins, even over a concurrent tombstone (add-wins). A head or dead head competes under the
+   timestamp of its string, and is ignored if the set has a tombstone above its *reach*, a timestamp in it.
+3. Once the winner's expiry has passed, it becomes the field's own clear timestamp, which hides older values.
+4. A total counts if its series began after that, and after the newest string or tombstone.
+
+``typed.glance`` applies them as of a given time. Time 0 shows the state in which nothing has expired yet.
 """
 
 from __future__ import annotations
@@ -22,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sadik.ids import stamp_ms
+from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 from sadik.node.data.field_heads import metadata_of
@@ -32,18 +39,20 @@ from sadik.node.data.pruning import live_totals
 _EXPIRY_ACTOR: Final = typed.HASH
 """A made-up actor, whose vector clock entry holds the expiry of a counter in a hash field.
 
-It writes no value, and its number means nothing, except that all nodes use the same one. A field is purged
-only when all its entries are below ``tombstone_horizon``, so this entry keeps the dead head until a purge
-proof has passed the expiry. Suppose that HEXPIRE at second 20 sets the expiry to second 50. The dead head
-has the timestamp 20, but must also hide a total that another node began at second 40. A proof for second 30
-does not cover that total.
+A field is purged only when all its entries are below ``tombstone_horizon``, so this entry keeps the dead head
+until a purge proof has passed the expiry. Suppose that HEXPIRE at second 20 sets the expiry to second 50. The
+dead head has the timestamp 20, but must also hide a total that another node began at second 40. A proof for
+second 30 does not cover that total.
+
+This actor writes no value, so its entry supersedes nothing. Its id only has to be the same on all nodes, and
+differ from the other actors of an element. ``docs/inside/segment-format.md`` lists the reserved ids.
 """
 
 
-def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
-    """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry.
+def is_key_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
+    """Return True if a key's expiry has raised its clear timestamp. Another replica may know a later expiry.
 
-    This is for keys, and stays True after a tombstone has replaced the value. ``has_expired`` is for fields.
+    This stays True after a tombstone has replaced the value.
     """
     # Compare the clear timestamp now with that at time 0, when nothing had expired.
     if cleared_at_of(stored, flushed_at, now_ms) > cleared_at_of(stored, flushed_at, 0):
@@ -56,25 +65,12 @@ def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     )
 
 
-def is_unconfirmed(stored: bytes, flushed_at: int, now_ms: int) -> bool:
-    """Return True if a key has expired, and its value has not been replaced by a tombstone yet."""
-    return not versions.is_dead(stored) and is_expired(stored, flushed_at, now_ms)
+def is_expiry_unconfirmed(stored: bytes, flushed_at: int, now_ms: int) -> bool:
+    """Return True if a key has expired, and its value has not been replaced by a tombstone yet.
 
-
-def reopen(stored: bytes, cleared_at: int, kind: int, ttl_ms: int | None = None) -> bytes:
-    """Revive a deleted collection whose elements are newer than the delete; returns its version set.
-
-    Every node computes the same head. It is dated right after the delete, so any real creation wins.
-
-    Args:
-        ttl_ms: The time to live of the bucket, which counts from the delete.
+    The collector writes that tombstone for a collection only after other replicas have confirmed the expiry.
     """
-    expires_at_ms = -1 if ttl_ms is None else stamp_ms(cleared_at) + ttl_ms
-    payload = typed.head_payload(cleared_at, cleared_at + 1, kind)
-    # The kind also serves as the actor id, so that all nodes write the same dot, and their heads merge into
-    # one.
-    head = versions.Value(kind, cleared_at + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
-    return versions.merge(stored, versions.encode([(kind, cleared_at + 1)], [head]))
+    return not versions.is_dead(stored) and is_key_expired(stored, flushed_at, now_ms)
 
 
 def prune_element(
@@ -86,7 +82,10 @@ def prune_element(
     tombstone_horizon: int,
     entry_horizon: int,
 ) -> bytes:
-    """Prune an element's version set. The result is empty if all of it is at or below ``cleared_at``."""
+    """Prune the version set of an element; empty if all of it is at or below its key's ``cleared_at``.
+
+    The element must not be ``is_timed``, because a head would be taken for a write that resets its counter.
+    """
     if versions.timestamp_max(stored) <= cleared_at:
         return b""
     # A write or delete of the element resets its counter, so totals that began before it no longer count.
@@ -107,10 +106,11 @@ def prune_element(
     )
 
 
-def has_expired(stored: bytes, now_ms: int) -> bool:
+def is_field_expired(stored: bytes, now_ms: int) -> bool:
     """Return True if a hash field has expired, and no dead head has replaced its value yet."""
-    # Item 1 of ``glance`` is the expiry, which is read at time 0, before it hides the value.
-    return 0 <= typed.glance(stored, 0, 0, True)[1] <= now_ms
+    # Read the expiry at time 0, before it hides the value.
+    _, expires_at_ms, _, _, _, _, _ = typed.glance(stored, visible_after=0, now_ms=0, element=True)
+    return 0 <= expires_at_ms <= now_ms
 
 
 def is_timed(values: Sequence[versions.Value]) -> bool:
@@ -118,15 +118,13 @@ def is_timed(values: Sequence[versions.Value]) -> bool:
     return any(value.expires_at_ms >= 0 or value.kind == typed.HEAD for value in values)
 
 
-def expired_field(
+def prune_expired_field(
     stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], flushed_at: int, now_ms: int
 ) -> bytes | None:
     """A shortcut of ``prune_field`` for a field whose only value has expired; None for any other element."""
-    if len(values) != 1 or values[0].stamp <= flushed_at or not has_expired(stored, now_ms):
+    if len(values) != 1 or values[0].stamp <= flushed_at or not is_field_expired(stored, now_ms):
         return None
-    # ``_dead_head`` uses its ``cleared_at`` only to test whether the expiry has passed. It has, so the
-    # current time, as a timestamp, serves as well as the field's clear timestamp.
-    return versions.encode(entries, [_dead_head(values[0], now_ms << 16)])
+    return versions.encode(entries, [_dead_head(values[0], has_expired=True)])
 
 
 def prune_field(
@@ -141,8 +139,7 @@ def prune_field(
 ) -> bytes:
     """Prune the version set of a field with an expiry. Dead heads replace the expired values.
 
-    This runs on the local copy alone, which may have missed a later HEXPIRE or HPERSIST. So it creates no new
-    dot, and a merge with that later head gives the same result as without the pruning.
+    This copy may have missed a later HEXPIRE or HPERSIST, whose head must still win in a merge.
 
     Args:
         cleared_at: The clear timestamp of the hash's key.
@@ -154,8 +151,10 @@ def prune_field(
     # tombstone is needed to hide it. This shortcut is taken only for a field with a single writer.
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""
-    # From here on, ``cleared_at`` is the field's own clear timestamp, which includes a passed expiry.
-    _, expires_at_ms, cleared_at, _, _, has_value, has_total = typed.glance(stored, cleared_at, now_ms, True)
+    _, expires_at_ms, field_cleared_at, _, _, value_end, has_total = typed.glance(
+        stored, cleared_at, now_ms, element=True
+    )
+    has_value = value_end > 0
     if has_value or (has_total and expires_at_ms >= 0):
         # The field has not expired, so only old vector clock entries are garbage.
         return versions.forget(stored, entry_horizon)
@@ -167,8 +166,9 @@ def prune_field(
             # Tombstones stay as they are. So does a value without an expiry beside a live counter, such as
             # the head that HPERSIST has written. Any other value has expired, or has lost to a newer one.
             is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
-            kept.append(value if is_kept else _dead_head(value, cleared_at))
-        elif series_start(value) > cleared_at:
+            has_expired = 0 <= timestamp_at(value.expires_at_ms) <= field_cleared_at
+            kept.append(value if is_kept else _dead_head(value, has_expired=has_expired))
+        elif series_start(value) > field_cleared_at:
             kept.append(value)
         else:
             # The total is hidden. Its entry goes too, or a merge would treat the total as deleted. Suppose
@@ -176,14 +176,14 @@ def prune_field(
             # does not repeat the 5, so the total must come back from there. This resurrects nothing: without
             # such a head, the dead head hides a returning total again, and the entry covers no other series.
             clock.pop(value.actor, None)
-            clock[_EXPIRY_ACTOR] = max(cleared_at, clock.get(_EXPIRY_ACTOR, 0))
+            clock[_EXPIRY_ACTOR] = max(field_cleared_at, clock.get(_EXPIRY_ACTOR, 0))
     # Only tombstones are left, and they are old enough to be purged.
     if not has_total and max(clock.values()) < tombstone_horizon:
         return b""
     return versions.encode(sorted(clock.items()), kept)
 
 
-def _dead_head(value: versions.Value, cleared_at: int) -> versions.Value:
+def _dead_head(value: versions.Value, *, has_expired: bool) -> versions.Value:
     """The tombstone that replaces a value which has expired, or has lost to an expired one.
 
     It keeps the value's dot, and its metadata has what readers need to rank it as they ranked the value.
@@ -191,11 +191,9 @@ def _dead_head(value: versions.Value, cleared_at: int) -> versions.Value:
     # Record the expiry only if it has passed, because readers hide all that began before a dead head's
     # expiry. Suppose that a value which expires at 90 has lost to one that expired at 50. Recording 90 would
     # hide a counter begun at 60. A value that has merely lost therefore records 0.
-    # Shifting milliseconds left by 16 bits gives a hybrid timestamp.
-    expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= cleared_at else 0
-    # Readers ignore a head if its set has a tombstone above the head's *reach* (``field_heads.py``). A head
-    # keeps its own reach. An ordinary value survives every concurrent HDEL (add-wins), so it gets the
-    # greatest one. Otherwise such an HDEL would disable the dead head, and an older concurrent value that had
-    # lost to the expired one would be shown again.
+    expiry = value.expires_at_ms if has_expired else 0
+    # A head keeps its own reach (rule 2). A string survives every concurrent HDEL, so it gets the greatest
+    # one. Otherwise such an HDEL would disable the dead head, and an older concurrent value that had lost to
+    # the expired one would be shown again.
     metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

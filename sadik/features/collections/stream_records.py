@@ -4,13 +4,31 @@ A stream is a collection whose elements sort by name. The handlers in ``commands
 through this module. A *rank* is an index in that order.
 
 A stream id is represented as one number: its milliseconds times 2**64, plus its sequence number. No entry has
-the id 0. The names of *state records* begin with that id, so they sort before all entries. Their values are
-arrays of numbers. ``docs/inside/segment-format.md`` lists the names.
+the id 0. The names of *state records* begin with that id (``STATE``), so they sort before all entries. Their
+values are RESP arrays of numbers. In a name, an id has 16 bytes, a tag 4, and [x] is x after its length.
 
-Several nodes may add entries concurrently, so an entry can reach a replica after a consumer group's cursor
-has passed its id. Series and gaps let the group still deliver it. A *series* is a run of consecutive entries
-added by one node. Each entry's name holds the *tag* of its series, and its predecessor in that series. A
-*gap* is a range of ids that a group's cursor has passed, but in which a series may have undelivered entries.
+    record         name                                         value
+    entry          id, tag, distance to its predecessor's id    its fields and values
+    last id        empty (``LAST_ID``); not a state record      a RESP array with the id in Redis notation
+    added          ``ADDED``                                    a count
+    deleted        ``MAX_DELETED``                              an id
+    series         ``SERIES``, actor, tag                       the other fields of ``EntrySeries``
+    group          ``GROUPS``, group                            the fields of ``GroupProgress``
+
+The names of a group's other records begin with ``group_prefix``:
+
+    consumer       ``CONSUMERS``, consumer                      seen_ms, active_ms
+    gap            ``GAPS``, low id, high id, tag               written_ms, the group's epoch
+    pending entry  ``BY_ID``, id, [rest of its name], consumer  the numbers of ``PendingEntry``
+    pending entry  ``BY_OWNER``, [consumer], its name           the same
+
+Several nodes may add entries concurrently, as during a network partition. This has two consequences:
+
+* Two entries may have the same id. Their tags differ, so both are kept, and each needs its own XACK.
+* An entry can reach a replica after a consumer group's cursor has passed its id. Series and gaps let the
+  group still deliver it. A *series* is a run of consecutive entries added by one node, and is unrelated to
+  the series of counters. Its *tag* identifies it. A *gap* is a range of ids that a group's cursor has passed,
+  but in which a series may have undelivered entries. An entry outside any series has no distance.
 
 This module is compiled (``stream_records.pxd``).
 """
@@ -48,11 +66,18 @@ GAPS: Final = b"l"
 BY_OWNER: Final = b"o"
 BY_ID: Final = b"p"
 
+# A *shape* has one letter for each number in a state record's value: ``i`` for an id, and ``n`` for another
+# number. ``is_state`` rejects imported records of other shapes, so each shape must change with its value.
+_CONSUMER_SHAPE: Final = "nn"
+_GAP_SHAPE: Final = "nn"
+_ACTOR_BYTES: Final = 8
+_GAP_BYTES: Final = 2 * ID_BYTES + TAG_BYTES
+"""The length of a gap's name after ``GAPS``."""
+
 _PAGE: Final = 16
 _SHORT_DIGITS: Final = 18
 _BYTES: Final = [bytes((number,)) for number in range(256)]
 _number_of: Final = int.from_bytes
-_PROGRESS_NUMBERS: Final = 6
 _INT64: Final = range(-(1 << 63), 1 << 63)
 _INT64_MAX: Final = _INT64[-1]
 _ABOVE_IDS: Final = b"\xff" * 64
@@ -117,7 +142,10 @@ def ranks_under(collection: kernel.CollectionIndex, prefix: bytes) -> tuple[int,
 def ranks_of_ids(
     collection: kernel.CollectionIndex, low: int = 1, high: int = ID_MAX, prefix: bytes = b""
 ) -> tuple[int, int]:
-    """Return the ranks of the names that consist of ``prefix`` and an id from ``low`` to ``high``."""
+    """Return the ranks of the names that consist of ``prefix`` and an id from ``low`` to ``high``.
+
+    A ``low`` of 0 counts as 1, which leaves out the state records.
+    """
     if low > high:
         return 0, 0
     top = (high + 1).to_bytes(ID_BYTES) if high < ID_MAX else _ABOVE_IDS
@@ -127,7 +155,8 @@ def ranks_of_ids(
 
 
 def count_of(ranks: tuple[int, int]) -> int:
-    return ranks[1] - ranks[0]
+    first, stop = ranks
+    return stop - first
 
 
 def elements_at(collection: kernel.CollectionIndex, first: int, stop: int) -> Iterable[Element]:
@@ -169,6 +198,10 @@ def linked_name(number: int, tag: bytes, predecessor: int) -> bytes:
     return number.to_bytes(ID_BYTES) + tag + distance.to_bytes((distance.bit_length() + 7) // 8)
 
 
+_SERIES_SHAPE: Final = "iinn"
+"""The fields of ``EntrySeries`` from ``base`` on."""
+
+
 class EntrySeries(msgspec.Struct, frozen=True, gc=False):
     """A series, whose ids are above ``base`` and end with ``last``. Only its actor continues it."""
 
@@ -182,8 +215,7 @@ class EntrySeries(msgspec.Struct, frozen=True, gc=False):
 def series_in(collection: kernel.CollectionIndex) -> dict[int, EntrySeries]:
     """The series of a stream by their tags."""
     return {
-        # After ``SERIES``, the name has the actor's 8 bytes and then the tag.
-        _number_of(name[8:]): EntrySeries(_number_of(name[:8]), *numbers_in(value))
+        _number_of(name[_ACTOR_BYTES:]): EntrySeries(_number_of(name[:_ACTOR_BYTES]), *numbers_in(value))
         for name, value in elements_under(collection, SERIES)
     }
 
@@ -206,7 +238,7 @@ def group_prefix(group: bytes) -> bytes:
 
 
 def is_of_group(element: bytes) -> bool:
-    """Whether an element is a record of a consumer group. ``element`` is its kind and its name."""
+    """Return True if an element is a record of a consumer group. ``element`` is its kind and its name."""
     return element.startswith((GROUPS, _OF_GROUPS), 1) and element[0] == typed.STREAM
 
 
@@ -230,8 +262,12 @@ class EntryGap(NamedTuple):
 
 def gap_in(name: bytes, written_ms: int) -> EntryGap:
     """Decode the name of a stored gap."""
-    rest = name[-ID_BYTES - NAME_BYTES :]
+    rest = name[-_GAP_BYTES:]
     return EntryGap(_number_of(rest[-TAG_BYTES:]), id_in(rest), id_in(rest[ID_BYTES:]), written_ms)
+
+
+_PROGRESS_SHAPE: Final = "ininnn"
+"""The fixed numbers of ``GroupProgress.encode``. A tag and an id follow for each item of ``reached``."""
 
 
 class GroupProgress:
@@ -241,7 +277,7 @@ class GroupProgress:
         cursor: The greatest id that was delivered.
         entries_read: Redis' counter of that name; -1 if it is unknown.
         start: The group delivers no entry up to this id.
-        epoch: The time of the last XGROUP SETID; 0 before the first one.
+        epoch: The time of the last XGROUP SETID, or 0. Gaps and progress of earlier epochs do not count.
         stale_ms: The time since which ``reached`` has listed a series that the stream lacks; otherwise 0.
         reached: By the tag of a series, the id up to which each entry is delivered or in a stored gap.
     """
@@ -281,7 +317,10 @@ class GroupProgress:
 
 
 def merged_progress(values: Iterable[bytes]) -> GroupProgress:
-    """Merge concurrent versions. The last XGROUP SETID wins, and then the first XGROUP CREATE."""
+    """Merge concurrent versions. The last XGROUP SETID wins, and then the first XGROUP CREATE.
+
+    Counts of two nodes do not add up, so the caller must recompute ``entries_read`` from the merged cursor.
+    """
     versions = [GroupProgress(*numbers_in(value)) for value in values]
     best, *others = sorted(
         versions, key=lambda progress: (-progress.epoch, progress.created_ms, progress.start)
@@ -309,12 +348,17 @@ def backlog_of(collection: kernel.CollectionIndex, name: bytes) -> tuple[int, bo
     return count_of(ranks_of_ids(collection, progress.cursor + 1)), has_gaps
 
 
+_PENDING_SHAPE: Final = "nnn"
+"""The numbers of ``PendingEntry.encode``."""
+
+
 class PendingEntry(msgspec.Struct, frozen=True, gc=False):
     """An entry that a consumer has not acknowledged. It is stored twice: by its id, and by its consumer.
 
     Attributes:
         entry: The name of the entry.
-        is_acknowledged: An XACK has come, which may have meant another entry with the same id.
+        is_acknowledged: 1 if different entries with this id are pending at different consumers, and an XACK
+            was counted for this one; else 0. XACK names no consumer, so all stay pending until the last one.
     """
 
     entry: bytes
@@ -392,11 +436,14 @@ def in_copy_order(collection: kernel.CollectionIndex) -> Iterator[Element]:
     so that no consumer reads an incomplete copy.
     """
     first, stop = ranks_of_ids(collection)
-    state, last = collection.entries(0, first), collection.name_at(stop - 1)
+    state = collection.entries(0, first)
+    # Without entries this is the last state record, because a stored collection is never empty.
+    last = collection.name_at(stop - 1)
     while page := collection.entries(first, min(stop, first + _PAGE)):
         yield from page
         # Ranks may have shifted during the yield, so continue after the last name.
-        first, stop = collection.by_name(page[-1][0], last, True)
+        reached, _ = page[-1]
+        first, stop = collection.by_name(reached, last, low_open=True)
     yield from sorted(state, key=lambda record: record[0].startswith(GROUPS))
 
 
@@ -405,31 +452,37 @@ def is_entry_name(name: bytes) -> bool:
 
 
 def is_state(name: bytes, value: bytes) -> bool:
-    """Whether a state record is well-formed, so that commands can read it."""
+    """Return True if a state record is well-formed, so that commands can read it."""
     try:
         numbers = numbers_in(value)
     except ValueError:
         return False
-    # A shape has one letter per number: ``i`` for an id, and ``n`` for another number. Multiplying it by
-    # False leaves it empty, which rejects a malformed name. A group has the six numbers of ``GroupProgress``,
-    # followed by a tag and an id for each series.
-    if name.startswith(GROUPS):
-        shape = "ininnn" + "ni" * ((len(numbers) - _PROGRESS_NUMBERS) // 2)
-    elif name.startswith(SERIES):
-        shape = "iinn" * (len(name) == len(SERIES) + 8 + TAG_BYTES)
-    elif name.startswith(_OF_GROUPS):
-        shape = _shape_in_group(_split_sized(name[len(_OF_GROUPS) :])[1])
-    else:
-        shape = {ADDED: "n", MAX_DELETED: "i"}.get(name, "")
+    shape = _shape_of(name, len(numbers))
     if not 0 < len(shape) == len(numbers) or encode_numbers(numbers) != value:
         return False
     pairs = zip(shape, numbers, strict=True)
     return all(0 <= number <= ID_MAX if kind == "i" else number in _INT64 for kind, number in pairs)
 
 
+def _shape_of(name: bytes, count: int) -> str:
+    """The shape that a state record with ``count`` numbers must have; empty if its name is malformed."""
+    if name.startswith(GROUPS):
+        return _PROGRESS_SHAPE + "ni" * ((count - len(_PROGRESS_SHAPE)) // 2)
+    if name.startswith(SERIES):
+        return _SERIES_SHAPE if len(name) == len(SERIES) + _ACTOR_BYTES + TAG_BYTES else ""
+    if name.startswith(_OF_GROUPS):
+        _, rest = _split_sized(name[len(_OF_GROUPS) :])
+        return _shape_in_group(rest)
+    return {ADDED: "n", MAX_DELETED: "i"}.get(name, "")
+
+
 def _shape_in_group(rest: bytes) -> str:
-    """One letter for each number of a record: ``i`` for an id, and ``n`` for another number."""
-    if rest[:1] in (BY_ID, BY_OWNER):
+    """``_shape_of`` for a record whose name is a ``group_prefix`` followed by ``rest``."""
+    if rest.startswith((BY_ID, BY_OWNER)):
+        # Decode the name with a placeholder value. A well-formed one is then encoded the same way again.
         pending_entry = pending_in(rest, encode_numbers((0, 0)))
-        return "nnn" * (is_entry_name(pending_entry.entry) and rest in pending_entry.names_in(b""))
-    return "nn" * (rest[:1] == CONSUMERS or (rest[:1] == GAPS and len(rest) == 1 + ID_BYTES + NAME_BYTES))
+        is_well_formed = is_entry_name(pending_entry.entry) and rest in pending_entry.names_in(b"")
+        return _PENDING_SHAPE if is_well_formed else ""
+    if rest.startswith(GAPS):
+        return _GAP_SHAPE if len(rest) == len(GAPS) + _GAP_BYTES else ""
+    return _CONSUMER_SHAPE if rest.startswith(CONSUMERS) else ""

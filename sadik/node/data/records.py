@@ -507,7 +507,7 @@ class Record:
         current = self.encoded
         clear_timestamp = max(clear_timestamp, self.cleared_at)
         # If elements survive a concurrent delete, replicas revive the collection with a head dated at the
-        # delete plus one (``features/collections/pruning.reopen``). The + 1 makes this head win over that.
+        # delete plus one (``features/collections/revival.py``). The + 1 makes this head win over that.
         known = max(versions.timestamp_max(current), clear_timestamp) + 1
         timestamp = fresh_timestamp(self.dot_source, known) if kind else self._ttl_timestamp(known)
         if created == _CREATED_NOW:

@@ -112,6 +112,18 @@ class TombstoneSweeper:
             self._swept_ms = self._serving_ms
         return True
 
+    def _is_requested(self) -> bool:
+        """Return True if ``has_swept`` has requested a time that no finished sweep has served."""
+        return self._requested_ms > self._swept_ms
+
+    def _unswept_since_ms(self) -> int:
+        """Return the earliest time at which a key that no finished sweep has checked can have died."""
+        return self._swept_ms + 1
+
+    def _examine_keys_with_elements(self, buckets: set[bytes]) -> None:
+        """Have the sweep pass these buckets' dead keys to ``_purgeable`` if they still have elements."""
+        self._hiding = buckets
+
     def _begin(self) -> bool:
         """Start a sweep if one is due, and the pause after the last one is over. Returns True if it has."""
         store = self._store
@@ -119,7 +131,7 @@ class TombstoneSweeper:
         rested_ns = now_ns - self._ended_ns
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
-        is_asked = self._requested_ms > self._swept_ms
+        is_asked = self._is_requested()
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._records_read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False

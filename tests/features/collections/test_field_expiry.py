@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.features.collections.pruning import expired_field, prune_field
+from sadik.features.collections.pruning import prune_expired_field, prune_field
 from sadik.kernels import typed, versions
 from sadik.node.data import amounts
 from sadik.node.data.field_heads import with_expiry
@@ -79,8 +79,11 @@ def test_a_replica_that_misses_a_later_expiry_destroys_nothing(five: bytes) -> N
 def test_no_older_value_comes_back(five: bytes) -> None:
     for expiring in (expire(five, B, 20, 50), put(five, B, 20, b"7", 50), put(b"", B, 20, b"7", 50)):
         assert shown(expiring, five, 60) == GONE
-        assert expired_field(expiring, *versions.decode(expiring), 0, 49) is None
-        assert expired_field(expiring, *versions.decode(expiring), 0, 60) in (None, reduced(expiring, 60))
+        assert prune_expired_field(expiring, *versions.decode(expiring), 0, 49) is None
+        assert prune_expired_field(expiring, *versions.decode(expiring), 0, 60) in (
+            None,
+            reduced(expiring, 60),
+        )
         assert reduced(reduced(expiring, 60), 70, proven_ms=60) == b""
         for known in (expiring, reduced(expiring, 60)):
             assert shown(add(known, A, 61, 1), add(b"", B, 62, 2), 70) == (b"3", -1)

@@ -93,10 +93,13 @@ def test_a_request_during_a_pass_needs_another_pass_with_the_earliest_time(node)
     for earliest in (20, 10):
         for since in (earliest + 1, earliest, earliest + 2):
             node.hidden.add(key, node.bucket, since)
-        assert [node.hidden.has_cleared(time) for time in (earliest - 1, earliest)] == [True, False]
+        assert [node.hidden.has_finished_keys_ended_by(time) for time in (earliest - 1, earliest)] == [
+            True,
+            False,
+        ]
         node.hidden.step(NOW)
-    assert not node.hidden.has_cleared(10)
-    assert (count_steps(node.hidden.step, NOW), node.hidden.has_cleared(NOW)) == (2, True)
+    assert not node.hidden.has_finished_keys_ended_by(10)
+    assert (count_steps(node.hidden.step, NOW), node.hidden.has_finished_keys_ended_by(NOW)) == (2, True)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.errors import WrongType
-from sadik.features.collections.pruning import prune_element, reopen
+from sadik.features.collections.pruning import prune_element
+from sadik.features.collections.revival import with_new_head
 from sadik.kernels import typed, versions
 from sadik.kernels.reference import typed as reference_typed
 from sadik.node.data.dot_source import DotSource
@@ -100,10 +101,10 @@ def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -
     last = max(versions.timestamp_max(data), typed.look(data, 0, NOW).cleared_at)
     deleted = versions.event(data, None, 99, last + 1, flags=versions.TOMBSTONE)
     cleared_at = typed.look(deleted, 0, NOW).cleared_at
-    again = reopen(deleted, cleared_at, kind)
+    again = with_new_head(deleted, cleared_at, kind)
     view = typed.look(again, 0, NOW)
     assert (view.kind, view.cleared_at, view.value, view.total) == (kind, cleared_at, None, None)
-    assert reopen(again, cleared_at, kind) == again
+    assert with_new_head(again, cleared_at, kind) == again
     # Others may not have done it yet, or do it at the same time.
     assert versions.merge(again, deleted) == versions.merge(deleted, again) == again
     assert shown(reduced(again)) == shown(again)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.features.collections import pruning as collection_pruning
+from sadik.features.collections.revival import with_new_head
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.data import pruning
@@ -58,8 +59,8 @@ def test_a_proof_must_cover_the_last_time_at_which_a_value_may_have_been_written
     ],
 )
 def test_an_expiry_is_unconfirmed_until_a_tombstone_replaces_it(value, is_expired, is_unconfirmed):
-    assert collection_pruning.is_expired(set_of(value), 0, 50) == is_expired
-    assert collection_pruning.is_unconfirmed(set_of(value), 0, 50) == is_unconfirmed
+    assert collection_pruning.is_key_expired(set_of(value), 0, 50) == is_expired
+    assert collection_pruning.is_expiry_unconfirmed(set_of(value), 0, 50) == is_unconfirmed
 
 
 @pytest.mark.parametrize(
@@ -165,5 +166,5 @@ def test_a_string_keeps_what_is_live_or_may_hide_another_value(values, lww, left
 
 @pytest.mark.parametrize(("ttl", "expiry"), [(None, -1), (50, 60)])
 def test_the_bucket_ttl_of_a_revived_key_counts_from_its_delete(ttl, expiry):
-    stored = collection_pruning.reopen(set_of(delete(10)), timestamp_at(10), typed.SET, ttl)
+    stored = with_new_head(set_of(delete(10)), timestamp_at(10), typed.SET, ttl)
     assert typed.look(stored, 0, 0)[:2] == (typed.SET, expiry)
