@@ -143,7 +143,7 @@ def test_replica(benchmark: Any, node: Node, count: int) -> None:
         batch = node.batch_of(count)
         hash_names(batch, b"")
         batch.link()
-        node.store.lay_out(batch)
+        node.store.resolve_buckets(batch)
         replica.apply(batch, read_batch_of([b""] * count), OTHER_ACTOR, *node.store.hybrid.begin(count))
         payload = packets.encode_sets(batch, array("i", range(count)), WRITE)
         return ([(NodeId("n1"), Frame(Kind.SETS, 1, payload))],), {}

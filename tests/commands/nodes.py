@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from sadik.config import ClusterConfig, LimitsConfig, RespConfig
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from tests.api.resp_harness import encode_words
 from tests.api.resp_node import command
 from tests.features.consistent.stories import at_rest
@@ -194,7 +194,7 @@ class Nodes(Cluster):
 
     def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
         """The digest of a key, which begins with its slot."""
-        return digest_in_bucket(self.node(next(iter(self.lives))).store.buckets.get(bucket), key)
+        return digest_of_key(self.node(next(iter(self.lives))).store.buckets.get(bucket), key)
 
     def caller(self, name: str) -> Caller:
         return Caller(self, name)

@@ -110,7 +110,7 @@ def _bury(store: Store, key: bytes, name: bytes) -> None:
     entries, values = versions.decode(mine)
     left = versions.encode(entries, [value for value in values if value.flags & versions.TOMBSTONE])
     batch = columns.Batch.of_sets([(key, name, left)])
-    store.lay_out(batch)
+    store.resolve_buckets(batch)
     batch.flags[0] = segment.FLAG_DEAD
     for column, one in ((batch.before, mine), (batch.after, left)):
         column[:] = versions.fingerprint(key, one).to_bytes(8, sys.byteorder)

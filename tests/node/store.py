@@ -89,7 +89,7 @@ def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) ->
     digest.digest_many(batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests)
     batch.link()
     pending = PendingBatch(batch, [batch.count], lambda batch, runs: None, 0, 0)
-    store.lay_out(batch)
+    store.resolve_buckets(batch)
     pending.stored = store.read(batch)
     store.apply(batch, pending.stored)
     return pending

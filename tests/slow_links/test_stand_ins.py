@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from sadik.errors import StorageError
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from tests.slow_links.zones import KEYS, LOCAL, Counting, Worker, across, backlog, copies, serving, strike
 
 pytestmark = pytest.mark.deep
@@ -144,7 +144,7 @@ def test_the_last_of_three_replicas_reads_the_other_site_before_it_trusts_fallba
         await sites.set_bucket(n={"z0": 3, "z1": 2}, **LOCAL)
         node = sites.cluster.nodes["n1"].node
         view, bucket = node.members.view, node.buckets.get(b"0")
-        row = view.targets(bucket.n, b"0").primaries[view.partition_of(digest_in_bucket(bucket, b"k"))]
+        row = view.targets(bucket.n, b"0").primaries[view.partition_of(digest_of_key(bucket, b"k"))]
         last, *lost = [view.nodes[number] for number in row.tolist() if view.nodes[number] in sites.at("z0")]
         lagging = [name for name in sites.at("z0") if name not in lost]
         with backlog():

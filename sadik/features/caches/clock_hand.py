@@ -21,7 +21,7 @@ from sadik.features.caches.recency import Recency
 from sadik.kernels import typed, versions
 from sadik.node.buckets.properties import evicts_only_volatile, policy_of
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import digest_in, has_value, key_name_of
+from sadik.node.data.items import digest_of_name, has_value, key_name_of
 from sadik.node.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import Engine, Entry
 
@@ -249,7 +249,7 @@ class ClockHand:
         if not elements or not elements[0].value:
             return []
         name = key_name_of(elements[0].name)
-        digest = digest_in(bucket, name)
+        digest = digest_of_name(bucket, name)
         if any(entry.space == bucket.space for entry in self._engine.entries(digest)):
             return []
         return [Entry(digest, bucket.space, 0, name, b"")]

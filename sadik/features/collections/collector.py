@@ -38,7 +38,7 @@ from sadik.features.collections.revival import Reviver
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import cleared_at_of, digest_in, has_value, key_bytes, key_name_of
+from sadik.node.data.items import cleared_at_of, digest_of_name, has_value, key_bytes, key_name_of
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.collector import (
     GRACE_MS,
@@ -241,7 +241,7 @@ class CollectionCollector(Collector):
             # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. The
             # scan must not remove it, so the key is queued for its confirmation or revival.
             if is_hidden and timestamp > parent.confirmed_cleared_at and not versions.is_dead(stored):
-                self._left_to_expiry[digest_in(bucket, parent.name)] = None
+                self._left_to_expiry[digest_of_name(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed_cleared_at)
         if super()._can_skip(entry, bucket, as_of_ms):
             return True
@@ -314,7 +314,9 @@ class CollectionCollector(Collector):
         Another node may be adding an element, and would send it without the head, so it would be invisible
         here. The head therefore stays until the collection has been idle for ``--horizon-ms``.
         """
-        last_used = max(versions.timestamp_max(head), self._tombstones.last_used(digest_in(bucket, name)))
+        last_used = max(
+            versions.timestamp_max(head), self._tombstones.last_used(digest_of_name(bucket, name))
+        )
         is_idle = self._is_only_replica(horizons) or last_used < horizons.by_age
         return is_idle and not self._store.may_have_elements(bucket, name)
 
@@ -329,7 +331,7 @@ class CollectionCollector(Collector):
         before that write, and elements that are written afterwards lie above the cached clear timestamp.
         """
         if self._parent.name != key or self._parent.as_of_ms != as_of_ms:
-            (key_set,) = self._store.sets([digest_in(bucket, key)])
+            (key_set,) = self._store.sets([digest_of_name(bucket, key)])
             # An unreadable record (None) is treated like a missing one, which is safe: it hides no element.
             stored = key_set or b""
             view = typed.look(stored, bucket.flushed_at, as_of_ms)

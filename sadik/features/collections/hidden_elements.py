@@ -31,7 +31,7 @@ from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_name_of
+from sadik.node.data.items import KEY_DIGEST_BYTES, digest_of_name, has_value, key_name_of
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sweeping import ToLeaders, TombstoneSweeper
 from sadik.node.ranges import range_of
@@ -264,7 +264,7 @@ class CollectionSweeper(TombstoneSweeper):
         # shows the recent use by itself, and needs no entry in the bounded table.
         proven = self._store.proven_outside_census
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
-            for key in self._store.engine.entries(digest_in(bucket, key_name_of(name))):
+            for key in self._store.engine.entries(digest_of_name(bucket, key_name_of(name))):
                 if versions.timestamp_max(key.value or b"") < proven - timestamp_at(_LONG_LIVED_MS):
                     _remember(self._used, half, proven)
 

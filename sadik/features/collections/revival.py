@@ -24,7 +24,7 @@ from sadik.features.collections import pruning
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import Item, cleared_at_of, digest_in, has_value, key_bytes, key_name_of
+from sadik.node.data.items import Item, cleared_at_of, digest_of_name, has_value, key_bytes, key_name_of
 from sadik.node.data.pages import bounds
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -152,7 +152,7 @@ class Reviver(Feature):
             if has_value(typed.look(element.value or b"", bucket.flushed_at, now_ms, element=True))
         }
         for key, kind in kinds.items():
-            digest = digest_in(bucket, key)
+            digest = digest_of_name(bucket, key)
             (stored,) = store.sets([digest])
             view = typed.look(stored or b"", bucket.flushed_at, now_ms)
             # Revive only a key that the flush itself has ended. A higher clear timestamp comes from a later

@@ -247,7 +247,7 @@ class StrongBatches:
         if not term.is_open:
             raise Misrouted(LEADER_CHANGED)
         # This fills in the storage space of each operation.
-        store.lay_out(sub_batch)
+        store.resolve_buckets(sub_batch)
         now_ms = store.clock.wall_ms()
         stored = store.read(sub_batch)
         if expired := _expired(term, sub_batch, stored, now_ms):

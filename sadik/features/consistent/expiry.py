@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from sadik.features.consistent.entries import write_records
 from sadik.features.consistent.term import Term
 from sadik.kernels import typed, versions
-from sadik.node.data.items import Item, digest_in, key_bytes, key_name_of, key_of
+from sadik.node.data.items import Item, digest_of_name, key_bytes, key_name_of, key_of
 from sadik.node.data.records import Record
 from sadik.storage.engine import Entry as StoredRecord
 
@@ -41,7 +41,7 @@ def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
     if key == name:
         return 0 <= _key_view(stored).expires_at_ms <= now_ms
     # The expiry may belong to a field value that an earlier delete of the key has already hidden.
-    (key_set,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
+    (key_set,) = term.hard_state.store.sets([digest_of_name(term.hard_state.bucket, key)])
     # If the key's record is unreadable, it is unknown what it hides.
     if key_set is None:
         return False
@@ -101,7 +101,7 @@ def collect(term: Term, records: Iterable[StoredRecord], now_ms: int) -> int:
                 deletable.append((digest, name, stored))
             continue
         if key not in key_views:
-            (key_set,) = store.sets([digest_in(bucket, key)])
+            (key_set,) = store.sets([digest_of_name(bucket, key)])
             key_views[key] = None if key_set is None else _key_view(key_set)
         if (key_view := key_views[key]) is not None:
             view = _element_view(stored, key_view)

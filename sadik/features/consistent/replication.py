@@ -46,7 +46,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.updates import Failures, by_key
 from sadik.node.data import amounts
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -121,7 +121,7 @@ class StrongReplication(Feature):
         return None if isinstance(route, Term) else route
 
     def _partition_of(self, bucket: Bucket, key: bytes) -> int:
-        return self._buckets[bucket.name].hard_state.partition_of(digest_in_bucket(bucket, key))
+        return self._buckets[bucket.name].hard_state.partition_of(digest_of_key(bucket, key))
 
     def update_group(self, bucket: Bucket, key: bytes) -> Hashable:
         """Group the keys that one command can use atomically. Only a partition always has one leader."""

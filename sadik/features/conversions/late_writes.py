@@ -20,7 +20,7 @@ from sadik.features.conversions.strong_form import without_flushed
 from sadik.ids import NodeId
 from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX, Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.data.items import Item, digest_in, is_flushed_or_expired
+from sadik.node.data.items import Item, digest_of_name, is_flushed_or_expired
 from sadik.node.node import Node
 from sadik.node.ranges import LAST_DIGEST
 
@@ -98,7 +98,9 @@ def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> 
             # Skip hints with the digests of another generation, such as those that `_add_hints` has just
             # stored.
             yield [
-                (digest, name, stored) for digest, name, stored in hinted if digest == digest_in(bucket, name)
+                (digest, name, stored)
+                for digest, name, stored in hinted
+                if digest == digest_of_name(bucket, name)
             ]
 
 
@@ -122,7 +124,7 @@ def _add_hints(core: Node, target: Bucket, items: list[Item]) -> None:
     for _, old_name, stored in items:
         # Replace the old prefix, which is a length byte and the bucket's name.
         name = target.prefix + old_name[1 + old_name[0] :]
-        digest = digest_in(target, name)
+        digest = digest_of_name(target, name)
         for primary in view.owners(view.partition_of(digest), target.n, target.name):
             by_primary[primary].append((digest, name, stored))
     for primary, share in by_primary.items():

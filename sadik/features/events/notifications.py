@@ -29,7 +29,7 @@ from sadik.kernels import typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.bucket import SPARE_PREFIX
 from sadik.node.buckets.registry import Bucket
-from sadik.node.data.items import digest_in_bucket, has_value, key_bytes, key_of
+from sadik.node.data.items import digest_of_key, has_value, key_bytes, key_of
 from sadik.node.data.store import Store
 from sadik.storage.engine import Entry
 
@@ -197,7 +197,7 @@ class KeyEvents:
         """``_before_removal`` for an element, which causes an event only if it is an expired hash field."""
         stored, now_ms = entry.value or b"", self._store.clock.wall_ms()
         # The key's own record tells whether the hash still exists, and which fields a delete has hidden.
-        head_digest = digest_in_bucket(bucket, key)
+        head_digest = digest_of_key(bucket, key)
         head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)
         before = typed.look(stored, head.cleared_at, _BEFORE_EXPIRY_MS, element=True)
         now = typed.look(stored, head.cleared_at, now_ms, element=True)

@@ -50,7 +50,7 @@ from sadik.kernels import digest
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.key_routing import Routing
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.hooks import Feature
 from sadik.node.quorums.options import DEFAULT, RequestOptions
@@ -274,7 +274,7 @@ class RemovalAnnouncer(Feature):
         if not routes.indirect or bucket.is_strong:
             return False
         targets = view.targets(bucket.properties.n, bucket.name)
-        partition = view.partition_of(digest_in_bucket(bucket, key))
+        partition = view.partition_of(digest_of_key(bucket, key))
         primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
         if targets.live_primaries[partition] <= targets.n // 2 and primaries & routes.indirect:
             # A primary behind a broken connection may have extended the TTL, and a fallback would not know.
@@ -302,7 +302,7 @@ class RemovalAnnouncer(Feature):
         if self.is_per_site(bucket):
             # Any site may have extended the TTL, and the event would reach that site's subscribers.
             live = view.targets(bucket.properties.n, bucket.name).live_primaries
-            if count := int(live[view.partition_of(digest_in_bucket(bucket, record.key))]):
+            if count := int(live[view.partition_of(digest_of_key(bucket, record.key))]):
                 options = RequestOptions(r=count, pr=count)
         self._checks.add(bucket, options, record)
 

@@ -40,7 +40,7 @@ from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership
 from sadik.node.buckets.bucket import Bucket
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.data.store import Store
 from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.ranges import LAST_DIGEST
@@ -91,7 +91,7 @@ class BucketFlusher:
         for targets in filter(None, (reading, reading.also)):
             partition = int(targets.live_primaries.argmin())
             if bucket.properties.together:
-                partition = view.partition_of(digest_in_bucket(bucket, b""))
+                partition = view.partition_of(digest_of_key(bucket, b""))
             live, required = int(targets.live_primaries[partition]), targets.n // 2 + 1
             if live < required:
                 text = f"a flush needs {required} replicas of partition {partition}, but reaches only {live}"

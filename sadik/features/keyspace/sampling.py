@@ -17,7 +17,7 @@ from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import Unavailable
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketRegistry
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.keyspace.cursors import POSITION_BITS, position_of
 from sadik.node.keyspace.listing import BucketLister
 
@@ -48,7 +48,7 @@ class KeySampler:
                 # These are all keys of the range, or all that can be reached.
                 break
             key = self._choose(keys)
-            prefix = position_of(digest_in_bucket(bucket, key)) >> (POSITION_BITS - bits)
+            prefix = position_of(digest_of_key(bucket, key)) >> (POSITION_BITS - bits)
             keys = await self._following(bucket, prefix, bits) or [key]
         return self._choose(keys) if keys else None
 
@@ -77,7 +77,7 @@ class KeySampler:
             for cursor, stop in ((start, low + size), (low, start)):
                 while cursor < stop and len(keys) < _CHOICES:
                     page = await self._page(bucket.name, cursor, _CHOICES - len(keys), partitions)
-                    keys += [key for key in page.keys if position_of(digest_in_bucket(bucket, key)) < stop]
+                    keys += [key for key in page.keys if position_of(digest_of_key(bucket, key)) < stop]
                     # A cursor of 0 means that no keys follow.
                     cursor = page.cursor or stop
         except Unavailable:

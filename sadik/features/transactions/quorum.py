@@ -50,7 +50,7 @@ from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.updates import Failures, NewerSets
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import DEFAULT, RequestOptions
@@ -80,7 +80,7 @@ class BucketQuorums:
         self.holds_all = self.is_one_commit_group and view.me >= 0
         # All keys are in one partition, so any key, here the empty one, gives the replicas.
         if bucket.properties.together:
-            replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
+            replicas = targets.primaries[view.partition_of(digest_of_key(bucket, b""))].tolist()
             self.is_one_commit_group = True
             self.holds_all = view.me in replicas
         # ``widened`` raises R by one for each node that is being refilled, whose response may lack data.
@@ -130,7 +130,7 @@ class QuorumReplication:
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         if self.is_one_commit_group(bucket):
             return _ALL_KEYS
-        return self._batches.view.partition_of(digest_in_bucket(bucket, key))
+        return self._batches.view.partition_of(digest_of_key(bucket, key))
 
     def is_one_subcommand_group(self, bucket: Bucket) -> bool:
         return self.is_local(bucket)

@@ -73,7 +73,7 @@ def write_back(
         batch = columns.Batch.of_sets(
             [(record.digest, record.name, stored) for record, stored in stored_sets]
         )
-        store.lay_out(batch)
+        store.resolve_buckets(batch)
     except SadikError as error:
         fail(records, error)
         done(failures)

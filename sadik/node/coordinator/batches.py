@@ -379,7 +379,7 @@ class BatchCoordinator:
             self.refuse(pending, overload)
             return False
         try:
-            self._store.lay_out(batch)
+            self._store.resolve_buckets(batch)
         except SadikError:
             # A new bucket cannot be persisted, for example on a full disk. On the slow path, each write gets
             # its own error, and the reads still succeed.
@@ -536,7 +536,7 @@ class BatchCoordinator:
     def _run_as_fallback(self, pending: PendingBatch) -> None:
         """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
         sub_batch = self._sub_batch(pending, _indices_where(pending.batch, columns.FALLBACK))
-        self._store.lay_out(sub_batch.batch)
+        self._store.resolve_buckets(sub_batch.batch)
         sub_batch.is_fallback = True
         self.route(sub_batch, quorum.AS_FALLBACK)
         self.send(sub_batch, self._fallback.apply(sub_batch, self.view))

@@ -148,7 +148,7 @@ class Updates:
         """
         batches = self._batches
         batch.link()
-        self._store.lay_out(batch)
+        self._store.resolve_buckets(batch)
         pending = PendingBatch(
             batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options
         )

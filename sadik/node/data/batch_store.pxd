@@ -42,7 +42,7 @@ cdef class BatchStore(RecordContainer):
     cdef public Trees trees
 
     @cython.locals(spans=list, bucket=Bucket)
-    cpdef lay_out(self, Batch batch, bint merging=*)
+    cpdef resolve_buckets(self, Batch batch, bint merging=*)
     cpdef Bucket bucket(self, name)
     cpdef read(self, Batch batch, digests=*)
     cdef bint _reads_own_writes(self, Batch batch) except -1

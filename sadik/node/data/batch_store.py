@@ -1,6 +1,6 @@
 """Runs batches on the local replica (Dynamo 5): read, apply or merge, store, and compare.
 
-A coordinator calls ``lay_out``, ``read`` and ``apply`` for the operations of its clients, and
+A coordinator calls ``resolve_buckets``, ``read`` and ``apply`` for the operations of its clients, and
 ``commit_batch`` for transactions. A replica calls ``merge`` for the version sets of other nodes, and
 ``compare`` for their reads. ``store.py`` adds access to single records.
 
@@ -143,7 +143,7 @@ class BatchStore(RecordContainer):
     def set_observer(self, observer: WriteObserver) -> None:
         self.observer = observer
 
-    def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
+    def resolve_buckets(self, batch: columns.Batch, merging: bool = False) -> None:
         """Resolve a batch's buckets: set ``batch.spans``, and each operation's space and flush timestamp.
 
         A bucket is persisted before its first write. Reads persist nothing, so bucket names that are never
@@ -292,7 +292,7 @@ class BatchStore(RecordContainer):
         return limit_at(max(0, wall_ms(self.clock)), self._offset_max_ms)
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
-        """Pack changed records into a batch for ``commit_batch``. Raises like ``lay_out``."""
+        """Pack changed records into a batch for ``commit_batch``. Raises like ``resolve_buckets``."""
         items, base_sets = [], []
         name, newest_only = b"", False
         for record in records:
@@ -304,7 +304,7 @@ class BatchStore(RecordContainer):
             items.append((record.digest, record.name, record.encoded))
             base_sets.append(record.in_engine)
         batch = columns.Batch.of_sets(items)
-        self.lay_out(batch)
+        self.resolve_buckets(batch)
         replica.describe(batch, base_sets, max(0, wall_ms(self.clock)))
         return batch
 
@@ -382,7 +382,7 @@ class BatchStore(RecordContainer):
                 safe, because merging a set again changes nothing.
         """
         try:
-            self.lay_out(batch, merging=True)
+            self.resolve_buckets(batch, merging=True)
             refused = self._reject_growing_sets(batch) if self.memory.is_overfull else None
             ticket = self._merge(batch)
         except StorageError:
@@ -437,7 +437,7 @@ class BatchStore(RecordContainer):
             rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
             # ``link`` chains the operations on the same record, so that each sees the result of the previous.
             rest.link()
-            self.lay_out(rest, merging=True)
+            self.resolve_buckets(rest, merging=True)
             stored = self.read(rest)
             timestamp_last, unreadable = replica.merge(rest, stored, timestamp_limit, now_ms)
             if timestamp_last:

@@ -52,16 +52,16 @@ class HashedKey(NamedTuple):
         name = digest.address_name(bucket.name, key)
         if element:
             name += element
-        return cls(bucket, key, name, digest_in(bucket, name))
+        return cls(bucket, key, name, digest_of_name(bucket, name))
 
 
-def digest_in(bucket: Bucket, name: bytes) -> bytes:
-    """The digest of a record's full name. For a bare key, use ``digest_in_bucket``."""
+def digest_of_name(bucket: Bucket, name: bytes) -> bytes:
+    """The digest of a record's full name."""
     return digest.name_digest(name, bucket.rule, bucket.hasher)
 
 
-def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
-    """The digest of a key, as a client names it. For a record's full name, use ``digest_in``."""
+def digest_of_key(bucket: Bucket, key: bytes) -> bytes:
+    """The digest of a key, as a client names it."""
     return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
 
 

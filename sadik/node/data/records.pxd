@@ -38,7 +38,7 @@ cdef class Record:
     cdef _cached_view(self)
     @cython.locals(visible_after=uint64_t, is_visible=bint)
     cdef _glance(self)
-    @cython.locals(encoded=cython.p_char)
+    @cython.locals(encoded=cython.p_char, has_siblings=bint)
     cdef bytes _string_payload(self)
     cdef _shown(self)
     cdef bint _exists(self) except -1

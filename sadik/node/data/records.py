@@ -39,6 +39,8 @@ _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
 _CREATED_NOW: Final = 0
 """In place of a creation timestamp: the head that is being written creates the collection."""
+_MAY_EXPIRE_FIELDS: Final = b"\1"
+"""The metadata of a head with the flag of ``expect_field_expiry``."""
 _NO_FLAGS: Final = 0
 _STRING_VALUE: Final = 0
 """The ``Value.kind`` of a string or a tombstone, as opposed to a head or a total."""
@@ -228,7 +230,8 @@ class Record:
         if self._payload is None and self._value_stop:
             encoded = self.encoded
             # Bytes 4 and 5 of a version set count its values.
-            if (encoded[4] != 1 or encoded[5]) and self.parent is None and self.container is not None:
+            has_siblings = encoded[4] != 1 or encoded[5] != 0
+            if has_siblings and self.parent is None and self.container is not None:
                 self._payload = self.container.resolved(self)
             if self._payload is None:
                 self._payload = encoded[self._payload_at : self._value_stop]
@@ -513,7 +516,7 @@ class Record:
         if created == _CREATED_NOW:
             created = timestamp
         actor = self.dot_source.actor
-        metadata = b"\1" if may_expire_fields else b""
+        metadata = _MAY_EXPIRE_FIELDS if may_expire_fields else b""
         if self._value_stop or self._has_total:
             # The live totals and the base value of a counter stay beside the new head.
             entries, values = versions.decode(current)
@@ -581,6 +584,7 @@ class Record:
         timestamp = self._write_timestamp(set_max, covers, deletes, is_expiry_change)
         gone_at_ms = self._replaced_gone_at(current, covers)
         if timestamp == set_max:
+            # The write replaces an uncommitted change of its own transaction, and takes over its timestamp.
             current = _without_last_dot(current, timestamp)
         if deletes and gone_at_ms > 0:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
@@ -625,11 +629,9 @@ class Record:
         fresh = fresh_timestamp(self.dot_source, key_max, context_max)
         if is_expiry_change:
             backdated = expiry_change_timestamp(key_max, fresh)
-            return (
-                backdated
-                if self.container is None
-                else self.container.fenced(self, key_max, backdated, fresh)
-            )
+            if self.container is None:
+                return backdated
+            return self.container.fenced(self, key_max, backdated, fresh)
         if self.container is None:
             return fresh
         # Only the timestamp of an uncommitted change may be reused, by a write that replaces that change.
@@ -637,6 +639,7 @@ class Record:
         return self.container.timestamp_of_write(self, max(key_max, context_max), fresh, deletes, may_repeat)
 
     def _change_to(self, written: bytes, ends_key: bool) -> None:
+        """Replace ``encoded``. Every change ends here, so that the container can undo it."""
         if self.container is not None:
             self.container.before_change(self, ends_key)
         self.encoded = written

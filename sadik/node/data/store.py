@@ -37,7 +37,7 @@ from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.batch_store import DUE_REVIVED, BatchStore
 from sadik.node.data.census import Census
-from sadik.node.data.items import HashedKey, Item, digest_in, is_element, key_name_of
+from sadik.node.data.items import HashedKey, Item, digest_of_name, is_element, key_name_of
 from sadik.node.data.records import Record
 from sadik.node.data.trees import fingerprints_of
 from sadik.node.ranges import range_of
@@ -127,7 +127,7 @@ class Store(BatchStore):
         A fallback never learns of such a delete.
         """
         if keys := dict.fromkeys(key_name_of(name) for name in names if is_element(name)):
-            self.on_ended([digest_in(self.buckets.of_record(key), key) for key in keys])
+            self.on_ended([digest_of_name(self.buckets.of_record(key), key) for key in keys])
 
     def merge_items(self, items: Sequence[Item]) -> bytearray:
         """Merge each (digest, name, set), and return the statuses. Raises like ``merge``."""
@@ -232,7 +232,7 @@ class Store(BatchStore):
 
     def may_have_elements(self, bucket: Bucket, name: bytes) -> bool:
         """Return True if any record is stored in the digest range of a key's elements."""
-        after, last = range_of(digest_in(bucket, name))
+        after, last = range_of(digest_of_name(bucket, name))
         return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
 
     def has_elements(self, record: Record) -> bool:

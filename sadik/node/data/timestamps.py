@@ -5,14 +5,17 @@ write must supersede. An update (read-modify-write) is then *backdated*, to just
 APPEND could beat a concurrent SET that it has missed, and the key would end as if that SET had never
 happened. The result always lies above ``known``, at or above a lower limit, and at or below ``fresh``:
 
-    write                             lower limit                    chosen by
-    blind, such as SET or HSET        shared by its transaction      ``timestamp_of_write``
-    update of a string or field       ``Backdating.earliest``        ``timestamp_of_write``
-    dot of an increment               ``Backdating.earliest``        ``typed.increment``
-    start of a series of increments   ``series_earliest`` (fence.py) ``typed.increment``
-    TTL of a counter or field         ``series_earliest``            ``ttl_timestamp``
-    EXPIRE or PERSIST of a string     an hour below ``fresh``        ``expiry_change_timestamp``
-    head or delete of a collection    ``fresh``, above its elements  ``fresh_timestamp``
+    write                             lower limit                      chosen by
+    blind, such as SET or HSET        shared by its transaction        ``timestamp_of_write``
+    update of a string or field       ``Backdating.earliest``          ``timestamp_of_write``
+    dot of an increment               ``Backdating.earliest``          ``typed.increment``
+    start of a series of increments   ``series_earliest`` (fence.py)   ``typed.increment``
+    TTL of a counter or field         ``series_earliest``              ``ttl_timestamp``
+    EXPIRE or PERSIST of a string     an hour below ``fresh``          ``expiry_change_timestamp``
+    head or delete of a collection    ``fresh``, above its elements    ``fresh_timestamp``
+
+A *series* is one actor's run of increments of a counter. A *head* is the special value that holds the TTL of
+a counter, field or collection. A *cache* is a bucket with eviction.
 
 On a single node and in a strongly consistent bucket no writes are concurrent, so only the expiry change of a
 string is backdated there. ``records.py`` applies these rules for command handlers, and

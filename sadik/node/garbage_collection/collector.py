@@ -38,7 +38,7 @@ from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data import pruning
-from sadik.node.data.items import digest_in, key_of
+from sadik.node.data.items import digest_of_name, key_of
 from sadik.node.data.pruning import prune_string
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -392,7 +392,9 @@ class Collector:
             ignores_outages: Purge by age as if no node had ever been down.
         """
         bucket, census = self._store.buckets.of_record(name), self._store.census
-        if census is not None and census.may_purge((digest_in(bucket, name), name, stored), census.proven):
+        if census is not None and census.may_purge(
+            (digest_of_name(bucket, name), name, stored), census.proven
+        ):
             return b""
         return self._prune_set(
             bucket, name, stored, versions.decode(stored), self._clock.wall_ms(), ignores_outages

@@ -35,7 +35,7 @@ from sadik.ids import NodeId
 from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.data.store import Store
 from sadik.node.data.trees import digest_range
 from sadik.node.keyspace import cursors
@@ -301,7 +301,7 @@ class BucketLister:
                 f"node {node} listed keys up to {reply.last.hex()}, outside the requested range"
             )
         bucket = self._buckets.get(request.bucket)
-        found = {digest_in_bucket(bucket, key): key for key in reply.keys}
+        found = {digest_of_key(bucket, key): key for key in reply.keys}
         if reply.last:
             whole_last = min(request.stop, last_digest_of(position_of(reply.last)))
             # Earlier versions have finer positions, and may stop within one of this version's.
@@ -371,7 +371,7 @@ def _end_partition(shares: Shares) -> int:
 def partitions_of_bucket(bucket: Bucket, view: View) -> Partitions:
     """Return the partitions that can hold keys of a bucket: one with ``together``, and otherwise all."""
     used = np.full(view.layout.partitions, not bucket.properties.together)
-    used[view.partition_of(digest_in_bucket(bucket, b""))] = True
+    used[view.partition_of(digest_of_key(bucket, b""))] = True
     return used
 
 

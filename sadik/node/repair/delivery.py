@@ -16,7 +16,7 @@ from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels import replica
 from sadik.members.membership import Membership
-from sadik.node.data.items import Item, bucket_of, digest_in
+from sadik.node.data.items import Item, bucket_of, digest_of_name
 from sadik.node.data.store import Store
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.pushes import as_push_statuses, push_hints, send_without_reply
@@ -74,7 +74,7 @@ class RecordDelivery:
         if bucket.is_strong:
             return True
         # A sealed bucket is about to switch generations, so a mismatch is not final yet.
-        return bucket.generation != 0 and not bucket.is_sealed and digest_in(bucket, name) != digest
+        return bucket.generation != 0 and not bucket.is_sealed and digest_of_name(bucket, name) != digest
 
     async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
         """Merge items durably at a node, which may be this one. Returns a status for each: 0 if stored."""

@@ -7,7 +7,7 @@ from typing import Final
 from sadik.api.full_node import FullNode
 from sadik.kernels import digest, typed
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.data.items import digest_in, key_bytes
+from sadik.node.data.items import digest_of_name, key_bytes
 from sadik.sim.nodes.witness import BUCKET
 
 _LAST_DIGEST: Final = b"\xff" * digest.DIGEST_BYTES
@@ -31,7 +31,7 @@ def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, type
                 continue
             key = entry.name[:own]
             if key not in keys:
-                (stored,) = node.store.sets([digest_in(bucket, key)])
+                (stored,) = node.store.sets([digest_of_name(bucket, key)])
                 keys[key] = typed.look(stored or b"", bucket.flushed_at, now_ms)
             if keys[key].kind == entry.name[own]:
                 view = typed.look(entry.value, keys[key].cleared_at, now_ms, True)

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sadik.kernels import digest, versions
-from sadik.node.data.items import digest_in
+from sadik.node.data.items import digest_of_name
 from sadik.node.data.records import Record
 from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
@@ -868,7 +868,7 @@ def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
 def spoil(world: World, files: SimFiles, key: bytes) -> None:
     """Damage the stored record of a key on the medium."""
     name = digest.address_name(b"0", key)
-    stored = world.node.engine.get(digest_in(world.node.buckets.get(b"0"), name))
+    stored = world.node.engine.get(digest_of_name(world.node.buckets.get(b"0"), name))
     assert stored is not None
     for path in files.paths():
         if (at := files.content(path).find(stored)) >= 0:

@@ -13,7 +13,7 @@ from sadik.features.conversions import sender
 from sadik.kernels import replica
 from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.data.items import digest_in
+from sadik.node.data.items import digest_of_name
 from sadik.node.ranges import LAST_DIGEST
 from tests.commands.nodes import OK, Error, done, serving
 from tests.features.keyspace.stories import begin_slowly, contents, filled, set_properties, wait_for_phase
@@ -171,7 +171,7 @@ def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
                 bucket = node.buckets.for_merge(spare)
                 for entry in node.engine.scan(b"", LAST_DIGEST, 10_000):
                     name = bucket.prefix + entry.name[2:]
-                    node.store.merge_items([(digest_in(bucket, name), name, entry.value)])
+                    node.store.merge_items([(digest_of_name(bucket, name), name, entry.value)])
             await nodes.caller("n1")("FLUSHDB")
             driver, target = (
                 nodes.node("n1"),

@@ -122,7 +122,7 @@ def test_a_refused_write_is_left_to_another_replica_only_if_its_bucket_has_one()
     batch.append(SET, digest.address_name(b"single", b"k"), b"v")
     hash_names(batch, b"")
     batch.link()
-    node.store.lay_out(batch)
+    node.store.resolve_buckets(batch)
     refusals.refuse(batch, StorageFull("no space"))
     view = node.batches.view
     (refuser,) = view.preference(view.partition_of(batch.digest(1)), 1)

@@ -93,7 +93,7 @@ def test_only_writes_make_a_bucket(kind: int, known: list[bytes]) -> None:
     batch = columns.Batch()
     batch.append(kind, digest.address_name(b"new", b"k"), b"")
     batch.link()
-    one.lay_out(batch)
+    one.resolve_buckets(batch)
     assert one.buckets.names() == known
 
 

@@ -113,7 +113,7 @@ def test_the_limit_of_buckets_applies_to_clients_and_not_to_replicas(monkeypatch
     side, item = Side(), (address(1, b"new"), name_of(1, b"new"), one(1, 1))
     monkeypatch.setattr(registry, "BUCKETS_MAX", 2)
     with pytest.raises(LimitReached):
-        side.store.lay_out(columns.Batch.of_sets([item]))
+        side.store.resolve_buckets(columns.Batch.of_sets([item]))
     assert list(side.merge([item])) == [replica.MERGED]
 
 
@@ -125,8 +125,8 @@ def test_only_writes_record_a_bucket_and_only_caches_record_uses():
     for bucket in (b"unknown", BUCKET, b"cache"):
         reads.append(columns.GET, name_of(1, bucket))
     reads.link()
-    side.store.lay_out(reads)
+    side.store.resolve_buckets(reads)
     assert side.buckets.listed() == [b"cache", b"two"]
     assert [call.args[0].name for call in on_use.mock_calls] == [b"cache"]
-    side.store.lay_out(columns.Batch.of_sets([(address(1), name_of(1), one(1, 1))]))
+    side.store.resolve_buckets(columns.Batch.of_sets([(address(1), name_of(1), one(1, 1))]))
     assert BUCKET in side.buckets.listed()

@@ -8,7 +8,7 @@ from sadik.errors import InvalidRequest
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.data.items import HashedKey, digest_in, encode_items, hash_names, key_bytes
+from sadik.node.data.items import HashedKey, digest_of_name, encode_items, hash_names, key_bytes
 from sadik.storage.memory_engine import MemoryEngine
 
 SET = versions.event(b"", [], 7, 9, 0, 0, -1, b"", b"v")
@@ -32,7 +32,7 @@ def test_one_key_has_one_digest_whoever_computes_it(bucket: bytes) -> None:
     hash_names(batch, known.placement_rules)
     named = [HashedKey.of(known.get(bucket), key) for key in keys]
     assert [batch.digest(index) for index in range(batch.count)] == [one.digest for one in named]
-    assert [one.digest for one in named] == [digest_in(known.get(bucket), one.name) for one in named]
+    assert [one.digest for one in named] == [digest_of_name(known.get(bucket), one.name) for one in named]
     assert (named[2].digest[:2] == named[3].digest[:2]) is (bucket == b"tagged")
 
 

@@ -8,7 +8,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data import pages
-from sadik.node.data.items import digest_in
+from sadik.node.data.items import digest_of_name
 from sadik.node.ranges import digest_range
 from tests.node.exchange_sides import BUCKET, STAMP, Side, address, name_of, one
 
@@ -43,7 +43,7 @@ def test_records_get_the_digests_of_another_placement():
     side.buckets.set_properties(BUCKET, BucketProperties(slots=True))
     bucket = side.buckets.get(BUCKET)
     page = pages.placed_in(bucket, pages.page_of([(bytes(16), name_of(key), b"set") for key in range(9)]))
-    assert pages.split_digests(page.digests) == [digest_in(bucket, name_of(key)) for key in range(9)]
+    assert pages.split_digests(page.digests) == [digest_of_name(bucket, name_of(key)) for key in range(9)]
     assert pages.items_of(pages.page_of([])) == []
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.comms.messages import Kind, encode
 from sadik.kernels import packets, replica
-from sadik.node.data.items import digest_in
+from sadik.node.data.items import digest_of_name
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.delivery import RecordDelivery
 from tests.network import run
@@ -46,7 +46,7 @@ def test_only_refused_hints_from_before_a_conversion_are_dropped(consistent, gen
     bucket = node.store.bucket(b"0")
     node.store.buckets.update(bucket, generation=generation)
     bucket.is_sealed = is_sealed
-    items = [(digest, name_of(1), b"refused") for digest in (bytes(16), digest_in(bucket, name_of(1)))]
+    items = [(digest, name_of(1), b"refused") for digest in (bytes(16), digest_of_name(bucket, name_of(1)))]
     assert [*map(bool, run(delivery_of(node).push_hints(ME, items)))] == kept
 
 

@@ -28,7 +28,7 @@ from sadik.features.events.invalidations import FOLLOW_MS, ChangeNotice, ChangeN
 from sadik.features.limit_hits import LimitHits
 from sadik.features.transactions.calls import CallOrigin
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.items import digest_of_key
 from sadik.node.data.store import Store
 
 if TYPE_CHECKING:
@@ -270,7 +270,7 @@ class TrackingTable:
         targets = view.targets(bucket.properties.n, name)
         if all(view.up):
             return targets.n
-        primaries = targets.primaries[view.partition_of(digest_in_bucket(bucket, key))]
+        primaries = targets.primaries[view.partition_of(digest_of_key(bucket, key))]
         return sum(view.up[number] for number in primaries.tolist())
 
     # Changes.

@@ -176,9 +176,9 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
         index = array("i", chosen).tobytes()
         sub_batch = batch.pick(index)
         # The kernel needs a batch that has its result columns (``link``), and each bucket's flush timestamp
-        # (``lay_out``). The sub-batch has only reads, so ``apply`` stores nothing.
+        # (``resolve_buckets``). The sub-batch has only reads, so ``apply`` stores nothing.
         sub_batch.link()
-        store.lay_out(sub_batch)
+        store.resolve_buckets(sub_batch)
         store.apply(sub_batch, read_batch_of([merged.get(i) or bases[i] for i in chosen]))
         # Copy the results back, through the encoding that forwarded operations use.
         packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
