@@ -7,6 +7,7 @@ expiry. A delete, overwrite or expiry of the key *ends* the collection by raisin
 An element's digest shares its first half with the key's digest, so a collection is one range of digests.
 
 collection_cache.py     the in-memory index of each collection in use
+element_search.py       finds a live element without that cache
 preloading.py           loads large collections into that cache in advance
 quorum_reads.py         reads a whole collection from R replicas
 comparison.py           its first attempt, with fingerprints and deltas

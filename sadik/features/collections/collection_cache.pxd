@@ -48,7 +48,7 @@ cdef class CollectionCache(WriteObserver):
     cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
     cdef Index _index
     cdef object __weakref__, _proxy
-    cdef public object _entries, _outside_limit, cold_reads, keep_alive
+    cdef public object _entries, _outside_limit, _failed, cold_reads, keep_alive
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
     cdef public MemoryLimit _memory
 
@@ -66,6 +66,7 @@ cdef class CollectionCache(WriteObserver):
     cdef bint _read_page(self, CollectionLoad load, count) except -1
     cdef bint _read_record(self, key, CollectionIndex collection) except -1
     cdef bint _is_registered(self, CollectionLoad load) except -1
+    cdef _abandon(self, CollectionLoad load)
     cdef _finish_load(self, CollectionLoad load)
     cdef _touch(self, bytes digest, CacheEntry cached)
     @cython.locals(oldest=CacheEntry, must_stay=bint)

@@ -14,13 +14,13 @@ an index is limited only by ``--memory-max``. All else has the cache's own limit
 A collection is in one of these states. Writes update it exactly while it is in ``_index``.
 
     state    in _index  holder      is_whole  ends when
-    loading  yes        None        False     its last page is read, or another load of the key replaces it
+    loading  yes        None        False     its last page is read, or it is abandoned, replaced or cleared
     cached   yes        CacheEntry  True      it is evicted
-    failed   yes        None        False     another load replaces it; a record of it was unreadable
+    failed   yes        None        False     it is evicted; a record of it was unreadable
     evicted  no         None        any       the commands that still refer to it have finished
 
-Exactly the cached ones are in ``_entries``. One that ``is_outdated`` has failed to reread spare bytes, and
-its next use reloads it.
+The cached ones are in ``_entries``, and the failed ones in ``_failed``. A cached one that ``is_outdated`` has
+failed to reread spare bytes, and its next use reloads it.
 
 An element's digest consists of the first ``half`` of its key's digest, and a ``low`` half of its own.
 Elements up to a collection's clear timestamp (``cleared_at``) are hidden.
@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import weakref
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
@@ -41,6 +41,7 @@ from typing import TYPE_CHECKING, Final
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import LimitReached
+from sadik.features.collections.element_search import search_elements
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
@@ -62,8 +63,6 @@ if TYPE_CHECKING:
 else:
     from sadik.sources import cclass, no_gc
 
-_SEARCH_KEYS: Final = 16
-_SEARCH_BYTES: Final = 4 * 1024 * 1024
 _PAGE_KEYS: Final = 2048
 """The number of elements that one step reads, in about a millisecond."""
 _FIRST_KEYS: Final = 64
@@ -71,6 +70,8 @@ _FIRST_KEYS: Final = 64
 _PAGE_BYTES: Final = 1024 * 1024
 _SHED_MAX: Final = 4096
 """The most collections that one call of ``shed`` examines."""
+_FAILED_MAX: Final = 64
+"""Writes keep updating this many failed collections, which quorum reads complete from other replicas."""
 _TIGHT_SHARE: Final = 1 / 16
 """Near the node's memory limit, small collections keep this share of the cache."""
 _SPARSE_RECORDS: Final = 16
@@ -100,6 +101,9 @@ class LoadStep(Enum):
     DONE = auto()
 
 
+_LoadSteps = Generator[tuple[kernel.CollectionIndex, LoadStep | ColdRead], None, None]
+
+
 @no_gc
 @cclass
 class PeerProgress:
@@ -126,8 +130,7 @@ class CacheEntry:
         counted_bytes: Its part of ``CollectionCache.bytes_used``, as of its last use.
         large_index_bytes: The memory of its index at that time if the collection is large, or else 0.
         is_used: A local or remote command has used the collection again, so the next eviction skips it.
-        incarnation: Identifies this entry. Sequence numbers (``CollectionIndex.mark``) are valid only within
-            it.
+        incarnation: Identifies this entry. Sequence numbers (``CollectionIndex.mark``) are relative to it.
         peers: The start of a linked list with one ``PeerProgress`` per peer; None if the list is empty.
     """
 
@@ -231,14 +234,15 @@ class CollectionCache(WriteObserver):
         self._on_unreadable = on_unreadable
         self._hasher = hasher
         self._index = kernel.Index()
-        # Python's cycle collector cannot see into a collection, so a strong reference would leak a closed
-        # node.
+        # Python's cycle collector cannot see into a collection, so a strong reference would leak the node.
         self._proxy = weakref.proxy(self)
         # By the first half of the digest, in eviction order.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
         # By the same half, the collections whose index is not in ``bytes_used``: those that have been large,
         # and those whose load takes several steps.
         self._outside_limit: dict[bytes, kernel.CollectionIndex] = {}
+        # The halves of the failed collections, the oldest first.
+        self._failed: dict[bytes, None] = {}
         self.bytes_used = self.disk_reads = 0
         self.cold_reads = cold_reads_of(engine)
         self.keep_alive: Callable[[], None] = lambda: None
@@ -309,13 +313,13 @@ class CollectionCache(WriteObserver):
             elif collection.is_outdated:
                 self._forget(digest)
             elif (cached := self._entries.get(digest[:8])) is not None:
-                # The peers still have the element, and their deltas would not resend it, so reset the
-                # progress.
+                # The peers still have the element, and their deltas would not resend it.
                 cached.peers = None
 
     def clear(self) -> None:
         """Evict all collections, because records were removed without a call of ``remove``."""
-        for half in list(self._entries):
+        # A load in progress is in ``_outside_limit``, and its earlier pages may have such records too.
+        for half in [*self._entries, *self._outside_limit, *self._failed]:
             self._forget(half + bytes(8))
 
     def shed(self, wanted_bytes: int, evicts_unused: bool) -> None:
@@ -328,6 +332,8 @@ class CollectionCache(WriteObserver):
         Args:
             evicts_unused: Also evict the collections that were not used since the last call with this flag.
         """
+        for half in list(self._failed):
+            self._forget(half + bytes(8))
         records = self._engine.statistics().large_collections
         for half in list(islice(self._entries, _SHED_MAX)):
             cached = self._entries[half]
@@ -386,18 +392,18 @@ class CollectionCache(WriteObserver):
         """Read a collection in one step; None if it is too large for that. Raises as ``read``."""
         existing = self._index.get(digest)
         if existing is not None and existing.holder is None:
-            # Another reader has begun.
+            # It is loading or has failed, and another reader may be using it.
             return None
         load = self._begin_load(name, digest, kind, cleared_at)
         try:
             is_done = self._read_page(load, _FIRST_KEYS)
             if not is_done and not first_page_only:
                 is_done = self._read_page(load, _PAGE_KEYS)
-        except ColdRead:
-            self._forget(digest)
+        except BaseException:
+            self._abandon(load)
             raise
         if not is_done:
-            self._forget(digest)
+            self._abandon(load)
             return None
         self._finish_load(load)
         return load.collection
@@ -415,16 +421,25 @@ class CollectionCache(WriteObserver):
             return False
         return not collection.is_outdated
 
-    def read(
-        self, key: HashedKey, kind: int, cleared_at: int
-    ) -> Iterator[tuple[kernel.CollectionIndex, LoadStep | ColdRead]]:
+    def read(self, key: HashedKey, kind: int, cleared_at: int) -> _LoadSteps:
         """Load a collection page by page, and yield the elements so far with the result of each step.
 
-        After a ``ColdRead``, the caller must fetch its data. The collection is not ``is_whole`` in the end if
-        some record is unreadable, or if it was evicted meanwhile. Raises ``LimitReached`` if the node has no
-        memory for its index.
+        After a ``ColdRead``, the caller must fetch its data. A caller that stops early must close the
+        generator. The collection is not ``is_whole`` in the end if some record is unreadable, or if it was
+        evicted meanwhile. Raises ``LimitReached`` if the node has no memory for its index.
         """
         load = self._begin_load(key.name, key.digest, kind, cleared_at)
+        try:
+            yield from self._read_pages(load)
+        except BaseException:
+            # This includes the caller closing the generator.
+            self._abandon(load)
+            raise
+        self._finish_load(load)
+        yield load.collection, LoadStep.DONE
+
+    def _read_pages(self, load: CollectionLoad) -> _LoadSteps:
+        """Read all pages of a load, and yield between them."""
         count = _FIRST_KEYS
         while True:
             step: LoadStep | ColdRead
@@ -433,15 +448,13 @@ class CollectionCache(WriteObserver):
             except ColdRead as cold:
                 step = cold
             if step is LoadStep.DONE:
-                break
+                return
             # The small first page is not worth a pause.
             if step is not LoadStep.MORE or count != _FIRST_KEYS:
                 if self._is_registered(load):
-                    self._outside_limit[key.digest[:8]] = load.collection
+                    self._outside_limit[load.digest[:8]] = load.collection
                 yield load.collection, step
             count = _PAGE_KEYS
-        self._finish_load(load)
-        yield load.collection, LoadStep.DONE
 
     def _begin_load(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CollectionLoad:
         """Start loading a collection, and evict any earlier copy of it."""
@@ -461,9 +474,14 @@ class CollectionCache(WriteObserver):
         """Return False if a load's collection has been evicted or replaced, and so has missed writes."""
         return self._index.get(load.digest) is load.collection
 
+    def _abandon(self, load: CollectionLoad) -> None:
+        """Evict an unfinished collection, but not another one that has replaced it."""
+        if self._is_registered(load):
+            self._forget(load.digest)
+
     def _read_page(self, load: CollectionLoad, count: int) -> bool:
         """Read some more elements; True if they were the last ones."""
-        collection, digest = load.collection, load.digest
+        collection = load.collection
         taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
             # No space is excluded, and records with only tombstones are skipped.
             self._engine.scan_packed(load.after, load.last, count, _PAGE_BYTES, (), False)
@@ -474,7 +492,6 @@ class CollectionCache(WriteObserver):
             self.cold_reads.attempt(partial(self._report_unreadable, load.after, last), defers=False)
         load.after = last
         if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
-            self._forget(digest)
             raise LimitReached(
                 "the node has too little memory to index this collection: raise --memory-max, delete keys, "
                 "or read single elements"
@@ -483,11 +500,17 @@ class CollectionCache(WriteObserver):
 
     def _finish_load(self, load: CollectionLoad) -> None:
         """Cache a collection whose last page has been read, unless it may lack elements."""
-        if load.is_intact and self._is_registered(load):
-            load.collection.is_whole = True
-            # Start at a random number, so that a peer's mark from before a restart matches no new entry.
-            self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
-            self._touch(load.digest, CacheEntry(load.collection, self._incarnation))
+        if not self._is_registered(load):
+            return
+        if not load.is_intact:
+            self._failed[load.digest[:8]] = None
+            if len(self._failed) > _FAILED_MAX:
+                self._forget(next(iter(self._failed)) + bytes(8))
+            return
+        load.collection.is_whole = True
+        # Start at a random number, so that a peer's mark from before a restart matches no new entry.
+        self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
+        self._touch(load.digest, CacheEntry(load.collection, self._incarnation))
 
     def _read_record(self, key: HashedKey, collection: kernel.CollectionIndex) -> bool:
         """Load the key's own record into its collection; False if it is missing or unreadable."""
@@ -572,30 +595,5 @@ class CollectionCache(WriteObserver):
             self.bytes_used -= cached.counted_bytes
             cached.collection.holder = None
         self._outside_limit.pop(digest[:8], None)
+        self._failed.pop(digest[:8], None)
         self._index.discard(digest)
-
-
-def search_elements(
-    engine: Engine, bucket: Bucket, record: Record, now_ms: int, kind: int = 0
-) -> Iterator[bytes | None]:
-    """Yield the names of a collection's live elements, and None for a hidden one or a run of tombstones.
-
-    Args:
-        kind: The kind of the elements; by default that of the collection.
-    """
-    view = record.view
-    start = record.name + bytes((kind or view.kind,))
-    after, last = range_of(record.digest)
-    # Leaving out the space of keys skips the key's own record. Often the first element is enough.
-    count, without = 1, (bucket.space,)
-    while after < last:
-        page = engine.scan_packed(after, last, count, _SEARCH_BYTES, without, dead=False)
-        if not page.taken:
-            yield None
-        for entry in engine.entries(bytes(page.digests)):
-            is_live = False
-            if entry.value is not None and entry.name.startswith(start) and bucket.owns_space(entry.space):
-                element = typed.look(entry.value, view.cleared_at, now_ms, element=True)
-                is_live = element.value is not None or element.total is not None
-            yield entry.name[len(start) :] if is_live else None
-        after, count = page.last, _SEARCH_KEYS

@@ -36,7 +36,8 @@ from itertools import islice
 from typing import Any, Final
 
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
-from sadik.features.collections.collection_cache import CollectionCache, search_elements
+from sadik.features.collections.collection_cache import CollectionCache
+from sadik.features.collections.element_search import search_elements
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
 from sadik.features.collections.used_elements import UsedElements, kind_of
 from sadik.features.transactions.keys_ahead import KeysAhead

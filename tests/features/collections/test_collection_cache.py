@@ -7,6 +7,10 @@ import random
 import weakref
 from typing import Any
 
+import pytest
+
+from sadik.errors import LimitReached
+from sadik.features.collections import collection_cache
 from sadik.features.collections.collection_cache import CollectionCache
 from sadik.kernels import typed
 from sadik.node.data.items import HashedKey
@@ -133,3 +137,57 @@ def test_a_collection_does_not_keep_its_node_alive() -> None:
     del store
     gc.collect()
     assert cache() is None
+
+
+def begin_load(store: Store) -> Any:
+    """Store a hash of several pages, and load only the first ones."""
+    add(store, b"k", typed.HASH, {b"%d" % number: b"v" for number in range(2500)})
+    steps = store.observer.read(named(store, b"k"), typed.HASH, 0)
+    next(steps)
+    return steps
+
+
+def test_a_load_that_spans_a_clear_is_not_cached() -> None:
+    """Its first pages may have records that were removed."""
+    store = store_of(HandClock())
+    steps = begin_load(store)
+    store.observer.clear()
+    *_, (collection, _) = steps
+    assert not collection.is_whole
+    assert count_of(store, b"k") is None
+
+
+def test_an_abandoned_load_frees_its_memory() -> None:
+    store = store_of(HandClock())
+    begin_load(store).close()
+    assert store.observer.large_bytes_now() == 0
+
+
+def test_a_replaced_load_that_fails_does_not_evict_its_successor() -> None:
+    store = store_of(HandClock(), collections_bytes_max=20_000)
+    steps = begin_load(store)
+    read(store, b"k")
+    store.memory.is_overfull = True
+    with pytest.raises(LimitReached):
+        next(steps)
+    assert count_of(store, b"k") == 2500
+
+
+def test_failed_loads_do_not_accumulate(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collection_cache, "_FAILED_MAX", 2)
+    engine = Spoilt()
+    store = store_of(HandClock(), engine=engine)
+    failed = {}
+    for key in (b"a", b"b", b"c"):
+        add(store, key, typed.HASH, {b"spoilt": b"1"})
+        engine.spoilt = record_of(store, key, bytes((typed.HASH,)) + b"spoilt").digest
+        *_, (failed[key], _) = store.observer.read(named(store, key), typed.HASH, 0)
+
+    def are_updated(field: bytes) -> list[bool]:
+        for key in failed:
+            add(store, key, typed.HASH, {field: b"1"})
+        return [field in collection for collection in failed.values()]
+
+    assert are_updated(b"first") == [False, True, True]
+    store.observer.shed(1, evicts_unused=False)
+    assert are_updated(b"second") == [False, False, False]

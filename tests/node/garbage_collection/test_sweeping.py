@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from sadik.errors import StorageFull
-from sadik.features.collections.collection_cache import search_elements
+from sadik.features.collections.element_search import search_elements
 from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from sadik.node.data import amounts
