@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -121,8 +122,8 @@ class LocalCopy(NamedTuple):
     Attributes:
         visible: The elements that clients see. They are not ``is_whole`` if a record cannot be read.
         is_replica: This node should hold the key.
-        extra_sets: By digest, the name and version set of elements outside the node's own data. These are its
-            hints, and the answers of other nodes if this node is no replica.
+        extra_sets: By digest, the name and version set of elements that the engine may lack. These are its
+            hints, and the answers of other nodes that it has not stored.
     """
 
     visible: kernel.CollectionIndex
@@ -260,9 +261,8 @@ class CollectionReader(Feature):
         local = LocalCopy(collection, is_replica, {})
         if self._hints.may_have_sets(hashed_key.digest):
             local.extra_sets.update(self._hints.elements(hashed_key.digest))
-            for digest, (name, _) in local.extra_sets.items():
-                _, merged = self._sets(local, [digest])[digest]
-                collection.put(digest, name, merged)
+            hinted = self._sets(local, list(local.extra_sets))
+            self._add(local, [(digest, name, merged) for digest, (name, merged) in hinted.items()])
         collection.expire(self._store.clock.wall_ms())
         return local
 
@@ -274,7 +274,8 @@ class CollectionReader(Feature):
                 return cached.collection
             # A second load would evict the first one's unfinished collection, so wait for that instead.
             if (other := self._loading.get(hashed_key.digest)) is not None:
-                await other
+                # A plain ``await`` would pass this task's cancellation on to the shared future.
+                await asyncio.wait([other])
                 continue
             done = self._loading[hashed_key.digest] = asyncio.get_running_loop().create_future()
             try:
@@ -286,15 +287,15 @@ class CollectionReader(Feature):
     async def _load(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
         """Load a collection into the cache, and let other clients run between its pages."""
         cold_reads = self._cache.cold_reads
-        steps = self._cache.read(hashed_key, kind, cleared_at)
-        while True:
-            collection, step = cold_reads.attempt(steps.__next__)
-            if step is LoadStep.DONE:
-                return collection
-            if isinstance(step, ColdRead):
-                await result_of(partial(cold_reads.fetch, step))
-            else:
-                await asyncio.sleep(0)
+        with closing(self._cache.read(hashed_key, kind, cleared_at)) as steps:
+            while True:
+                collection, step = cold_reads.attempt(steps.__next__)
+                if step is LoadStep.DONE:
+                    return collection
+                if isinstance(step, ColdRead):
+                    await result_of(partial(cold_reads.fetch, step))
+                else:
+                    await asyncio.sleep(0)
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
         """The name and version set of each of these elements that this node knows."""
@@ -477,13 +478,20 @@ class CollectionReader(Feature):
                 repairs.append((digest, name, merged))
             if merged != remote_set:
                 stale.append((digest, name, merged))
-        if local.is_replica and repairs:
-            repair_local_replica(self._store, repairs)
-        for digest, name, merged in repairs:
-            local.visible.put(digest, name, merged)
-            if not local.is_replica:
-                local.extra_sets[digest] = (name, merged)
+        self._add(local, repairs)
         return stale
+
+    def _add(self, local: LocalCopy, items: Sequence[Item]) -> None:
+        """Add newer version sets of elements to this node's copy. A replica also stores them.
+
+        A replica's copy is the shared one in its cache. If that showed an element which the engine lacks, a
+        later pop would write a tombstone that supersedes nothing, and the element would survive elsewhere.
+        """
+        is_stored = bool(items) and local.is_replica and repair_local_replica(self._store, items)
+        for digest, name, version_set in items:
+            local.visible.put(digest, name, version_set)
+            if not is_stored:
+                local.extra_sets[digest] = (name, version_set)
 
     # Serving other nodes' requests.
 

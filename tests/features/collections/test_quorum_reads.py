@@ -13,6 +13,7 @@ import pytest
 from sadik.errors import QuorumMissed, SadikError, WrongType
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.data.items import HashedKey
 from sadik.node.quorums.options import RequestOptions
 from tests.node.cluster import BUCKET, Cluster, run
 
@@ -376,5 +377,51 @@ def test_a_large_sorted_set_is_loaded_before_its_first_read(monkeypatch):
             cache = cluster.node("n1").collections.cache
             assert len(cache) == 1
             assert (await command(cluster, "n1", b"ZCARD", b"z"), len(cache)) == (b":12000\r\n", 1)
+
+    run(scenario())
+
+
+def test_a_cancelled_reader_does_not_disturb_the_others_of_one_load():
+    async def scenario():
+        async with Cluster(1) as cluster:
+            for first in range(0, 7000, 1000):
+                await command(cluster, "n1", b"HSET", b"h", *fields(first, first + 1000))
+            node = cluster.node("n1")
+            node.collections.cache.clear()
+            key = HashedKey.of(node.store.buckets.get(BUCKET), b"h")
+            loader, cancelled, waiter = (
+                asyncio.ensure_future(node.collection_reader.indexed(key, typed.HASH, 0)) for _ in range(3)
+            )
+            await asyncio.sleep(0)
+            cancelled.cancel()
+            await asyncio.wait([loader, waiter])
+            assert len(loader.result()) == len(waiter.result()) == 7000
+
+    run(scenario())
+
+
+def test_a_primary_can_remove_an_element_that_it_has_read_from_its_hints():
+    """A fallback that has become a primary has such hints. Its cache must not show what it does not store."""
+
+    def pop_all(transaction):
+        key_record = transaction.key(b"s")
+        for name in transaction.whole_collection(key_record, typed.SET).names():
+            transaction.element(key_record, typed.SET, name).delete()
+
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await command(cluster, "n1", b"SADD", b"s", b"stored", b"hinted")
+            await cluster.settle()
+            await cluster.stop("n3")
+            node = cluster.node("n1")
+            (entry,) = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10) if b"hinted" in entry.name]
+            node.store.remove([entry])
+            node.hints.add_sets("n3", [(entry.digest, entry.name, entry.value)])
+            assert len(await members(cluster, "n1", b"s", typed.SET)) == 2
+            await cluster.restart("n3")
+            await cluster.wait_until(cluster.no_hints)
+            await cluster.transact("n1", pop_all)
+            await cluster.settle()
+            assert await members(cluster, "n2", b"s", typed.SET, r=3) is None
 
     run(scenario())
