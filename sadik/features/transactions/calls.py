@@ -61,7 +61,9 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
         is_part: The commands are subcommands of other commands.
         is_monitored: The replies should include the calls that scripts made.
         returns: How often a coordinator has returned these commands without running them.
-        left_ms: The time until their deadline; 0 if they have none, or if an older node has sent them.
+        left_ms: The time until their deadline; 0 if they have none, or if an older node has sent them. It is
+            not reduced for a retry, so the commands may still run after the sender has reported an unknown
+            outcome.
     """
 
     bucket: BucketName

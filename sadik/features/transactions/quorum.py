@@ -429,7 +429,8 @@ class PendingReads:
             copies.confirmed_collections.add(reference)
             copies.collections[key_digest] = result.visible
             for digest, (_, version_set) in result.extra_sets.items():
-                copies.sets[digest] = version_set
+                # A read of the single record may have brought a newer set.
+                copies.sets[digest] = versions.merge(copies.sets.get(digest, b""), version_set)
         else:
             assert isinstance(result, SadikError)
             copies.failed[reference] = result

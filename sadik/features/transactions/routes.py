@@ -193,6 +193,9 @@ class RouteCache:
             if len(self._by_bucket) >= _BUCKETS_MAX:
                 self._by_bucket.clear()
             cached = self._by_bucket[bucket.name] = BucketRoutes(bucket, routes)
+        # A bucket that is not stored yet is a new object at each lookup. Only the latest one is sure to have
+        # the current rule for its digests.
+        cached.bucket = bucket
         self._last = cached
         return cached
 

@@ -212,7 +212,8 @@ class Transaction(TransactionReads):
         for at in range(savepoint, len(self.log)):
             earlier = self._undo_log[at]
             first = oldest.setdefault(self.log[at], earlier)
-            if earlier is not None and len(earlier) > _SMALL_BYTES:
+            # Tombstones stay, because ``on_commit`` looks for them.
+            if earlier is not None and len(earlier) > _SMALL_BYTES and not versions.is_dead(earlier):
                 self._undo_log[at] = first
 
     # Validation and commit.

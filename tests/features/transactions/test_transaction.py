@@ -6,6 +6,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from sadik.features.collections.quorum_reads import LocalCopy
+from sadik.features.transactions import transaction as transaction_module
+from sadik.features.transactions.quorum import PendingReads
 from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import typed
 from tests.node.cluster import Cluster, run
@@ -162,5 +165,40 @@ def test_a_delete_of_a_collection_is_invalid_after_a_write_that_it_would_not_end
         transaction.close()
         await call(cluster, "HSET h c 3")
         assert not transaction.is_valid()
+
+    play(scenario)
+
+
+def test_a_removed_and_restored_element_fails_watch_after_the_log_is_shortened(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(transaction_module, "_SMALL_BYTES", 0)
+
+    async def scenario(cluster: Cluster) -> None:
+        marks, transaction = cluster.node("n1").collections.marks, cluster.begin("n1")
+        key_record = transaction.key(b"h")
+        before = marks.of(key_record.digest, None)
+        element = transaction.element(key_record, typed.HASH, b"a")
+        element.delete()
+        element.put(b"1")
+        transaction.shorten_log(0)
+        transaction.on_commit()
+        assert marks.of(key_record.digest, None) != before
+
+    play(scenario)
+
+
+def test_a_collections_read_does_not_replace_the_newer_set_of_an_elements_read() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        transaction = cluster.begin("n1")
+        key_record = transaction.key(b"h")
+        collection = transaction.whole_collection(key_record, typed.HASH)
+        element = transaction.element(key_record, typed.HASH, b"a")
+        element.put(b"newer")
+        transaction.copies.sets[element.digest] = element.encoded
+        older = LocalCopy(collection, False, {element.digest: (element.name, element.in_engine)})
+        pending = PendingReads(transaction, lambda is_same: None)
+        pending.take_collection((key_record.digest, typed.HASH, 0), older)
+        assert transaction.copies.sets[element.digest] == element.encoded
 
     play(scenario)
