@@ -90,16 +90,18 @@ class StrongService(Feature):
         # The first tick sets this, and ``close`` resets it. Only in between does the node take part.
         self._is_running = False
         self._is_tick_due = False
-        self._was_unverified = store.engine.in_doubt
+        self._was_unverified = False
+        # By storage space, the hard states of staged copies whose new incarnation is not stored yet.
+        self._unsaved_staged: dict[int, HardState] = {}
         for name in store.buckets.names():
             self.on_bucket(name)
-        if has_lost_data or self._was_unverified:
+        self._record_data_loss()
+        if has_lost_data:
             self._renew_incarnations()
-        if has_lost_data and self.buckets:
-            # The operator gives the option only once, so the new incarnations must survive a power cut.
-            for bucket in self.buckets.values():
-                bucket.hard_state.save()
-            sync.sync_now()
+            if self.buckets or self._unsaved_staged:
+                # The operator gives the option only once, so the new incarnations must survive a power cut.
+                self._save_incarnations()
+                sync.sync_now()
 
     def on_bucket(self, name: bytes) -> None:
         """Open, close or update a bucket whose properties have changed."""
@@ -130,6 +132,9 @@ class StrongService(Feature):
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
+            if self._unsaved_staged.pop(current.space, None) is not None:
+                # The bucket has loaded the incarnation from before the loss.
+                self.buckets[name].renew_incarnation()
             # This process is seeing the bucket become strongly consistent. Members that took no part, and
             # have not been linked since, cannot have a copy. After a restart that is unknown.
             if self._is_running and current.conversion and current.stops_writes:
@@ -158,6 +163,7 @@ class StrongService(Feature):
 
     def _remove_hard_state(self, space: int) -> None:
         """Delete the system values of one storage space (``hard_state.py``)."""
+        self._unsaved_staged.pop(space, None)
         engine = self._store.engine
         names = [name for name, _ in engine.system_items() if is_hard_state(name, space)]
         with suppress(StorageError):
@@ -201,10 +207,8 @@ class StrongService(Feature):
                 bucket.report_memory()
         if self._sessions.unsent:
             self._sessions.on_tick()
-        if not self.buckets:
-            return
         self._record_data_loss()
-        if not self._store.engine.in_doubt:
+        if self.buckets and not self._store.engine.in_doubt:
             for bucket in [due for due in self.buckets.values() if due.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
@@ -317,8 +321,7 @@ class StrongService(Feature):
     def on_old_disk(self, *, is_backup: bool) -> None:
         """Become a new voter everywhere, because the disk is an old copy. Raises ``StorageError``."""
         self._renew_incarnations()
-        for bucket in self.buckets.values():
-            bucket.hard_state.save()
+        self._save_incarnations()
 
     def _record_data_loss(self) -> None:
         """Renew and persist the incarnations if the engine is ``in_doubt``, and so may have lost any record.
@@ -329,23 +332,32 @@ class StrongService(Feature):
         in_doubt = self._store.engine.in_doubt
         if in_doubt and not self._was_unverified:
             self._renew_incarnations()
-        elif in_doubt:
-            # The new incarnations must be stored before the engine accepts the loss.
-            for bucket in self.buckets.values():
-                with suppress(StorageError):
-                    bucket.hard_state.save()
+        if in_doubt:
+            # The new incarnations must be stored before the engine accepts the loss, so each tick retries.
+            with suppress(StorageError):
+                self._save_incarnations()
         self._was_unverified = in_doubt
 
     def _renew_incarnations(self) -> None:
-        """Make this node a new voter in all buckets, including the staged copies of conversions."""
+        """Make this node a new voter in all buckets, including the staged copies of conversions.
+
+        ``_save_incarnations`` must follow.
+        """
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
         for name, converted in self._store.buckets.converting.items():
             if converted.has_prepared_copy and (staged := self._store.buckets.staged_form(name)).is_strong:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()
-                with suppress(StorageError):
-                    hard_state.save()
+                self._unsaved_staged[staged.space] = hard_state
+
+    def _save_incarnations(self) -> None:
+        """Store the new incarnations that are not stored yet. Raises ``StorageError``."""
+        for bucket in self.buckets.values():
+            bucket.hard_state.save()
+        for space, hard_state in list(self._unsaved_staged.items()):
+            hard_state.save()
+            del self._unsaved_staged[space]
 
     def _on_new_session(self, session: ReplicaSession, message: Message) -> None:
         """Pass the first message of a session to its bucket. Raises ``Unavailable`` to reject it."""

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 
 from sadik.errors import StorageFull
+from sadik.features.consistent.hard_state import stored_states
 from sadik.features.consistent.leader_requests import Clear
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
+from sadik.features.consistent.voting import INTACT, UNVERIFIED
+from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
@@ -26,7 +30,7 @@ from tests.features.consistent.stories import (
     replicas_of,
     until_served,
 )
-from tests.node.cluster import Cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 @pytest.mark.parametrize(("start", "count"), [(exact_cluster, 3), (Cluster, 3), (Cluster, 1)])
@@ -127,6 +131,80 @@ def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(m
                 patch.setattr("sadik.features.consistent.hard_state.store_step", refuse)
                 with pytest.raises(StorageFull):
                     await cluster.open("n2")
+
+    run(scenario())
+
+
+async def stop_with_a_prepared_copy(cluster):
+    """Stop n2 while it waits for the switch to its first strongly consistent bucket."""
+    await cluster.set("n1", b"k", b"v")
+    change = cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
+    conversion = asyncio.ensure_future(change)
+    participant = cluster.node("n2")
+    prepare = participant.strong.prepare
+
+    def prepare_and_cut(*arguments, **named):
+        prepare(*arguments, **named)
+        cluster.cut("n2")
+
+    participant.strong.prepare = prepare_and_cut
+    await cluster.wait_until(lambda: participant.buckets.get(BUCKET).has_prepared_copy)
+    assert staged_conditions(participant) == {INTACT}
+    await cluster.stop("n2")
+    await asyncio.gather(conversion, return_exceptions=True)
+
+
+def staged_conditions(node):
+    states = stored_states(dict(node.engine.system_items()), node.buckets.staged_form(BUCKET).space)
+    return {condition for _, condition in states.values()}
+
+
+def test_one_start_with_accept_loss_is_enough_for_a_prepared_copy():
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await stop_with_a_prepared_copy(cluster)
+            accept_loss(cluster, "n2", True)
+            await cluster.open("n2")
+            cluster.crash("n2").power_cut(random.Random(1), "none")
+            accept_loss(cluster, "n2", False)
+            assert staged_conditions(await cluster.restart("n2", agreed=False)) == {UNVERIFIED}
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("option", ["accept_loss", "accept_old_copy"])
+def test_a_start_fails_if_a_prepared_copy_cannot_record_the_declared_loss(monkeypatch, option):
+    def refuse(*arguments):
+        raise StorageFull("the disk is full")
+
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await stop_with_a_prepared_copy(cluster)
+            config = cluster.configs["n2"]
+            cluster.configs["n2"] = replace(config, storage=replace(config.storage, **{option: True}))
+            with monkeypatch.context() as patch:
+                patch.setattr("sadik.features.consistent.hard_state.store_step", refuse)
+                with pytest.raises(StorageFull):
+                    await cluster.open("n2")
+
+    run(scenario())
+
+
+def test_a_prepared_copy_records_a_lost_region_once_the_disk_has_space(monkeypatch):
+    def refuse(*arguments):
+        raise StorageFull("the disk is full")
+
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await stop_with_a_prepared_copy(cluster)
+            node = await cluster.open("n2")
+            monkeypatch.setattr(type(node.engine), "in_doubt", property(lambda engine: engine is node.engine))
+            with monkeypatch.context() as patch:
+                patch.setattr(node.engine, "write_step", refuse)
+                await cluster.pass_s(0.2)
+            assert staged_conditions(node) == {INTACT}
+            await cluster.pass_s(0.2)
+            assert staged_conditions(node) == {UNVERIFIED}
 
     run(scenario())
 
