@@ -26,6 +26,7 @@ from sadik.errors import (
     LimitReached,
     Misrouted,
     SadikError,
+    StorageError,
     Unavailable,
     WrongType,
 )
@@ -252,16 +253,25 @@ class LeaderRequests:
                     for partition in partitions
                 )
         except SadikError as error:
-            # Drop the outcome of the one request from its message, because other partitions may be cleared.
-            why = str(error).rpartition("; ")[0] or str(error)
-            raise Unavailable(
-                f"{why}; part of the flush may have been applied", maybe_applied=True
-            ) from error
+            raise _partly_applied(error, "flush") from error
 
     async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
-        """Run ``restoring.restore`` at the leader, and wait for a majority. Raises ``Unavailable``."""
+        """Run ``restoring.restore`` at the leader, and wait for a majority.
+
+        Raises:
+            Unavailable, StorageError: Some of the pieces may have been written.
+        """
         request = Restore(name, partition, timeout_ms=0, pieces=pieces)
-        return (await self.ask(request, self.deadline_ns(RequestOptions()))).kept_keys
+        try:
+            return (await self.ask(request, self.deadline_ns(RequestOptions()))).kept_keys
+        except Unavailable as error:
+            raise _partly_applied(error, "restore") from error
+        except StorageError as error:
+            # The class stays, because it tells the client that the disk or the memory is full.
+            cause = str(error).removesuffix("; nothing was done")
+            raise type(error)(
+                f"{cause}; part of the restore may have been applied", maybe_applied=True
+            ) from error
 
     async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
         """Wait for the first elections of a bucket. Raises ``Unavailable``.
@@ -327,6 +337,7 @@ class LeaderRequests:
             if not error.maybe_applied or isinstance(request, Clear):
                 raise
             # A read is safe to repeat, and so is a restore, which skips existing keys. ``ask`` retries them.
+            # If the retries fail too, ``restore`` corrects this outcome.
             raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
@@ -438,3 +449,12 @@ class LeaderRequests:
             expiry.delete(term, keys, lost)
             after = page[-1].digest
             await asyncio.sleep(0)
+
+
+def _partly_applied(error: SadikError, operation: str) -> Unavailable:
+    """Replace the outcome of a failed flush or restore, which covers only the last attempt in one partition.
+
+    Other partitions, an earlier attempt, or the first entries of this one may have been applied.
+    """
+    cause = str(error).rpartition("; ")[0] or str(error)
+    return Unavailable(f"{cause}; part of the {operation} may have been applied", maybe_applied=True)

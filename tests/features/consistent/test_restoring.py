@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from sadik.backup import strong_copies
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import InvalidRequest, Misrouted, StorageFull, Unavailable
 from sadik.features.consistent import restoring
 from sadik.kernels import digest, versions
 from sadik.node.data.items import EXCHANGE, encode_items
@@ -141,6 +141,49 @@ def test_a_restore_needs_a_majority_and_outlives_the_owner():
             await restore_exact(cluster, sent, owner)
             cluster.crash(owner)
             assert await until_served(cluster, next(iter(cluster.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
+
+    run(scenario())
+
+
+def test_a_forwarded_restore_whose_reply_is_lost_may_have_been_applied(monkeypatch):
+    restore = restoring.restore
+
+    async def scenario():
+        sent = await backup_after(("SET", "key", "value"))
+        async with exact_cluster(3) as cluster:
+            (owner,) = owners_of(cluster, b"key")
+            sender = next(name for name in cluster.names if name != owner)
+
+            async def cut_off_sender(*arguments):
+                cluster.cut(sender)
+                return await restore(*arguments)
+
+            monkeypatch.setattr(restoring, "restore", cut_off_sender)
+            with pytest.raises(Unavailable, match=r"may have been applied$") as failure:
+                await restore_exact(cluster, sent, sender)
+            assert failure.value.maybe_applied
+            assert await until_served(cluster, owner, "GET", "key") == b"$5\r\nvalue\r\n"
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("raised", "reported"), [(Misrouted, Unavailable), (StorageFull, StorageFull)])
+def test_a_restore_that_fails_after_its_first_entry_may_have_been_applied(monkeypatch, raised, reported):
+    write, entries = restoring._write, []
+
+    def only_once(term, items):
+        if entries:
+            raise raised("a test; nothing was done")
+        entries.append(write(term, items))
+
+    async def scenario():
+        sent = await backup_after(*(("SET", b"{t}%d" % number, "old") for number in range(8)))
+        async with exact_cluster(1) as cluster:
+            monkeypatch.setattr(restoring, "_write", only_once)
+            with pytest.raises(reported, match=r"^a test; part of the restore may have been") as failure:
+                await restore_exact(cluster, sent)
+            assert failure.value.maybe_applied
+            assert len(records_at(cluster, "n1")) == 4
 
     run(scenario())
 
