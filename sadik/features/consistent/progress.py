@@ -59,32 +59,43 @@ def copying_voters(followers: Mapping[NodeId, Follower]) -> list[Voter]:
     ]
 
 
+def _confirmed_by(voter: Voter, followers: Mapping[NodeId, Follower]) -> int:
+    """Return the last round that a voter has confirmed. Another incarnation of its node does not count."""
+    follower = followers[voter.node]
+    return follower.confirmed if follower.incarnation == voter.incarnation else 0
+
+
+def _round_of_set(voter_set: Sequence[Voter], followers: Mapping[NodeId, Follower]) -> int:
+    rounds = sorted([_confirmed_by(voter, followers) for voter in voter_set])
+    # More than half of the sorted values are at or above the lower median.
+    return rounds[(len(rounds) - 1) // 2]
+
+
 def majority_round(voters: Voters, followers: Mapping[NodeId, Follower]) -> int:
     """Return the last round that a majority of each voter set has confirmed."""
-    medians = []
-    for voter_set in voters:
-        # The acknowledgements of another incarnation do not count for a voter.
-        rounds = [
-            followers[node].confirmed if followers[node].incarnation == incarnation else 0
-            for node, incarnation in voter_set
-        ]
-        # More than half of the sorted values are at or above the lower median.
-        medians.append(sorted(rounds)[(len(rounds) - 1) // 2])
-    return min(medians)
+    return min([_round_of_set(voter_set, followers) for voter_set in voters])
 
 
-def quorum_error(voters: Voters, followers: Mapping[NodeId, Follower], number: int, why: str) -> QuorumMissed:
-    """Return the error for unconfirmed requests, which names each voter that lacks round ``number``."""
-    newest = voters[-1]
+def quorum_error(voters: Voters, followers: Mapping[NodeId, Follower], why: str) -> QuorumMissed:
+    """Return the error for unconfirmed requests, which names the voters that hold up the next round.
+
+    That is the first round without a majority, which may not have been sent yet. During a membership change,
+    the error describes the set that is further behind.
+    """
+    voter_set = min(voters, key=lambda candidate: _round_of_set(candidate, followers))
+    reached = _round_of_set(voter_set, followers)
+    behind = [voter.node for voter in voter_set if _confirmed_by(voter, followers) <= reached]
     reasons = tuple(
-        (str(node), "it has not confirmed" if follower.is_caught_up else "it is not following the leader")
-        for node, _ in newest
-        if (follower := followers[node]).confirmed < number
+        (
+            str(node),
+            "it has not confirmed" if followers[node].is_caught_up else "it is not following the leader",
+        )
+        for node in behind
     )
     return QuorumMissed(
         f"no majority of the partition's replicas has confirmed: {why}",
-        required=len(newest) // 2 + 1,
-        received=len(newest) - len(reasons),
+        required=len(voter_set) // 2 + 1,
+        received=len(voter_set) - len(behind),
         reasons=reasons,
     )
 

@@ -437,7 +437,7 @@ class Term(DotSource):
             _notify(waiters.popleft().done, None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
-        return progress.quorum_error(self.cursor.voters, self._followers, self._round, why)
+        return progress.quorum_error(self.cursor.voters, self._followers, why)
 
     # Ticks.
 
