@@ -194,7 +194,7 @@ class StrongBucket:
     # Role transitions.
 
     def on_change(self, partitions: Iterable[int] = (), *, retries_requests: bool = True) -> None:
-        """Handle a changed link, or changed roles. Unless told otherwise, retry the waiting requests.
+        """Handle a changed link, or changed roles. ``retries_requests`` wakes requests without a route.
 
         A request can be waiting only if it has read the routes since the last retry (``_routes_were_read``).
         """

@@ -80,6 +80,7 @@ _FAST_ROUND_NS: Final = 3_000_000
 _EXPIRED_MAX: Final = 4096
 """The most expired fields that one entry removes."""
 _ROUND_BYTES: Final = 1 << 20
+"""Queued entries are sent at once when they exceed this size."""
 _SEND_QUEUE_FULL: Final = "the send queue to the follower is full"
 
 
@@ -155,10 +156,12 @@ class Term(DotSource):
         self._bases = bases
         self._pages_before_split = pages_before_split
         self._pages_waited = 0
+        # The leader counts in majorities like a follower, and acknowledges a round once it is durable.
         self._own = Follower(incarnation=self.hard_state.incarnation, is_caught_up=True)
         self._followers = {node: Follower() for node in (*assigned, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
         self._last_issued = position.stamp
+        # ``_round`` is the last round that was sent.
         # Round 1 is the invitation of the followers. ``_voters_round`` is the round that carries the current
         # voters. As in Raft, they change again only once it is confirmed: otherwise the old and the new set
         # could each elect a leader.
@@ -175,6 +178,7 @@ class Term(DotSource):
         # tick, or NEVER_NS once nothing is left to do. Each change of a follower or the cluster resets it.
         self._review_ns = 0
         self._waiters: deque[_RoundWaiter] = deque()
+        # When a majority last followed or was copying, and when the term began.
         self._majority_seen_ns = self._begun_ns = host.clock.monotonic_ns()
 
     def begin(self) -> None:
