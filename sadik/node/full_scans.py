@@ -9,12 +9,12 @@ incomplete.
 ``FullScans`` owns the scan. The collector and the trees each record how far they follow it, and other modules
 reset those records to request a new scan:
 
-| state | meaning | set by | cleared by |
-|---|---|---|---|
-| ``collector.is_scanning`` | the scan may continue | ``begin_scan`` | ``end_scan``, ``restart_first_scan`` |
-| ``collector.is_first_scan`` | expiry waits for a scan | a start, a conversion, ``end_scan`` | ``end_scan`` |
-| ``trees.scan`` | the trees have seen all pages of it | ``begin_scan`` | the scan's end, ``rebuild`` |
-| ``trees.is_complete`` | the trees need no scan | the scan's end | ``rebuild`` |
+- ``collector.is_scanning``: the current scan may continue. The end of the scan clears it, and so does a
+  conversion that has given a bucket's keys new digests (``restart_first_scan``).
+- ``collector.is_first_scan``: the expiry index is incomplete until a scan ends. A start sets it, and so does
+  such a conversion, or the collector when it discards an index with too many obsolete entries.
+- ``trees.scan``: the scan that the trees have followed from its first page. Its end sets this to None.
+- ``trees.is_complete``: such a scan has ended. ``Trees.rebuild`` resets both, for example after a new N.
 
 So the trees are complete, or follow this scan, or wait for a new one. The two flags of the collector are
 independent of that and of each other. ``store.trees`` is None on a node that has no replica to compare with.
