@@ -10,9 +10,9 @@ import random
 
 import pytest
 
-from sadik.backup.merging import above
 from sadik.commands.core.error_replies import UNKNOWN
 from sadik.errors import NOTHING_DONE, Unavailable
+from sadik.features.conversions.strong_form import without_flushed
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup, copy_source
@@ -147,7 +147,11 @@ def misplaced(cluster: Cluster) -> list[str]:
                 bucket = node.buckets.of_record(entry.name)
                 assert entry.value is not None
                 # Beside them a node may keep more that the last flush has hidden.
-                seen = above(bytes(entry.value), bucket.flushed_at) if bucket.owns_space(entry.space) else b""
+                seen = (
+                    without_flushed(bytes(entry.value), bucket.flushed_at)
+                    if bucket.owns_space(entry.space)
+                    else b""
+                )
                 if seen:
                     values = held.setdefault((entry.digest, bytes(entry.name)), {})
                     values[name] = tuple(versions.decode(seen)[1])
