@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple
 
@@ -300,35 +300,50 @@ class Collector:
             self._store.deadlines.add(len(due), digests, array("q", [time for time, _ in due]))
 
     def _write(self, changes: Changes, as_of_ms: int) -> Changes:
-        """Store pruned version sets, and remove the empty ones. Returns the changes as they were applied."""
-        changes = self._keep_recent_dots(changes, as_of_ms)
-        gone = [entry for entry, remaining in changes if not remaining]
-        self._store.remove(gone)
-        self._removed += len(gone)
-        self.expired += sum(
-            [
-                _has_expired(entry.value or b"", as_of_ms) and not _has_expired(remaining, as_of_ms)
-                for entry, remaining in changes
-                if not entry.space & ELEMENTS
-            ]
-        )
-        changed = [self._record(entry, remaining, as_of_ms) for entry, remaining in changes if remaining]
+        """Store pruned version sets, and remove the empty ones. Returns the changes that were applied."""
+        removals: list[tuple[Entry, bytes]] = []
+        dead: list[tuple[Entry, bytes]] = []
+        living: list[tuple[Entry, bytes]] = []
+        for entry, remaining in self._keep_recent_dots(changes, as_of_ms):
+            if not remaining:
+                removals.append((entry, remaining))
+            elif versions.is_dead(remaining):
+                dead.append((entry, remaining))
+            else:
+                living.append((entry, remaining))
+        self._store.remove([entry for entry, _ in removals])
+        self._count(removals, as_of_ms)
         # Commit version sets with only tombstones separately. They may use the space that a full disk
         # reserves for deletes, which a batch with live values may not.
-        dead: list[Record] = []
-        living: list[Record] = []
-        for record in changed:
-            (dead if versions.is_dead(record.encoded) else living).append(record)
         if dead:
-            batch = self._store.batch_of(dead)
+            records = [self._record(entry, remaining, as_of_ms) for entry, remaining in dead]
+            batch = self._store.batch_of(records)
             # The deadlines of these keys have passed, so schedule no new ones.
-            batch.due[:] = array("q", [-1] * len(dead))
-            self._store.commit_batch(batch, dead)
-        # On a full disk these records stay unpruned, which readers cannot see. A later scan prunes them.
-        with suppress(StorageFull):
-            self._store.commit(living)
-        self.reduced += len(changed)
-        return changes
+            batch.due[:] = array("q", [-1] * len(records))
+            self._store.commit_batch(batch, records)
+            self._count(dead, as_of_ms)
+        try:
+            self._store.commit([self._record(entry, remaining, as_of_ms) for entry, remaining in living])
+        except StorageFull:
+            # These records stay unpruned, which readers cannot see. A later scan prunes them.
+            return [*removals, *dead]
+        self._count(living, as_of_ms)
+        return [*removals, *dead, *living]
+
+    def _count(self, applied: Changes, as_of_ms: int) -> None:
+        """Add changes that the engine has accepted to the statistics."""
+        for entry, remaining in applied:
+            if remaining:
+                self.reduced += 1
+            else:
+                self._removed += 1
+            is_key = not entry.space & ELEMENTS
+            if (
+                is_key
+                and _has_expired(entry.value or b"", as_of_ms)
+                and not _has_expired(remaining, as_of_ms)
+            ):
+                self.expired += 1
 
     def _keep_recent_dots(self, changes: Changes, as_of_ms: int) -> Changes:
         """Keep tombstones for expired values that are so recent that an update may get an older timestamp.

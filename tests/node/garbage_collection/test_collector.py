@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from array import array
+from contextlib import suppress
 from itertools import count
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from sadik.errors import StorageFull
 from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import BucketProperties
@@ -25,6 +27,7 @@ from tests.node.store import (
     collect_garbage,
     collection_collector,
     put,
+    record_of,
     scans_of,
     store_of,
 )
@@ -451,3 +454,26 @@ def test_elements_of_a_key_that_ended_long_ago_are_no_part_of_the_next_one(
     assert not any(element.exists for element in opened()[1:])
     collect_garbage(collector)
     assert keys(store) == 0
+
+
+@pytest.mark.parametrize("has_sibling", [False, True])
+def test_a_change_that_a_full_disk_refuses_is_counted_once(has_sibling: bool, monkeypatch) -> None:
+    def refuse(*_: object) -> int:
+        raise StorageFull("no room")
+
+    wall = HandClock()
+    store = store_of(wall, horizon=0)
+    put(store, b"k", b"replaced")
+    put(store, b"k", b"expiring", NOON + 1000)
+    if has_sibling:
+        record = record_of(store, b"k")
+        record.put(b"lasting", covers=())
+        store.commit([record])
+    collector = Collector(store, wall, HORIZON_MS)
+    wall.pass_ms(2000 + GRACE_MS)
+    with monkeypatch.context() as patch, suppress(StorageFull):
+        patch.setattr(store.engine, "write_batch", refuse)
+        collector.expire()
+    assert (collector.expired, collector.reduced) == (0, 0)
+    collect_garbage(collector)
+    assert (collector.expired, collector.reduced) == (1, 1)
