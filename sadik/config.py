@@ -518,8 +518,8 @@ class ClusterConfig(Component):
     exchange_interval_ms: int = setting(
         60 * SECOND,
         "milliseconds",
-        "Time between anti-entropy rounds, which compare Merkle trees. With 0, only `sadik repair` starts "
-        "one.",
+        "Time between anti-entropy rounds, which compare Merkle trees. With 0, rounds run only for "
+        "`sadik repair`, a hand-over between sites, or a node that has lost data or hints.",
         high=DAY,
     )
     replica_selection: str | None = setting(

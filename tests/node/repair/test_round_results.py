@@ -9,6 +9,8 @@ from unittest.mock import AsyncMock, Mock, call
 import pytest
 
 from sadik.errors import Unavailable
+from sadik.members.layout_change import LayoutChange
+from sadik.members.staging import LayoutState
 from sadik.members.view import View
 from sadik.node.repair.anti_entropy.partners import shared_partitions
 from sadik.node.throttle import Throttle
@@ -174,3 +176,65 @@ async def test_a_round_waits_briefly_for_a_flush_to_spread(refusals, expected):
     service.repair(None)
     await pass_ms(10_000)
     assert results(service) == expected
+
+
+@in_virtual_time
+async def test_a_round_counts_for_nothing_if_a_long_flush_interrupts_its_descent():
+    cluster, service = started(count=2)
+    cluster.sides[SECOND].fill([1])
+
+    def flush_during_second_roots(node):
+        if len(cluster.calls) == 3:
+            cluster.sides[FIRST].trees.retiring[99] = 3, b""
+
+    cluster.sides[FIRST].buckets.resize(b"two", 3, 1)
+    for side in cluster.sides.values():
+        side.trees.forests.pop(2, None)
+    cluster.on_call = flush_during_second_roots
+    service.repair(None)
+    await pass_ms(10_000)
+    assert (cluster.sides[FIRST].get(1), results(service)) == (b"", (0, 0, 0))
+
+
+@in_virtual_time
+async def test_a_round_repairs_no_loss_if_the_layout_changes_during_its_last_call():
+    cluster, service = started(count=2)
+    service.repair(None)
+    await pass_ms(1000)
+    calls_per_round = len(cluster.calls)
+    state = LayoutState(cluster.layout)
+    state.stage(LayoutChange("leave", SECOND))
+    state.committed(state.plan())
+
+    def change_layout(node):
+        if len(cluster.calls) == 2 * calls_per_round:
+            service.on_view(View(2, state.layout, FIRST, cluster.names))
+
+    cluster.on_call = change_layout
+    service.repair(None)
+    await pass_ms(1000)
+    assert (service.rounds_begun, results(service)) == (2, (1, 1, 1))
+
+
+@in_virtual_time
+async def test_a_refill_also_fetches_the_keys_that_clients_keep_writing():
+    cluster, service = started(count=2)
+    here, there = cluster.sides.values()
+    there.put(1, one(9, 1, b"sibling"))
+
+    async def write_during_pause():
+        for side in (here, there):
+            side.put(1, one(1, 5 + len(cluster.calls)))
+
+    service._pause = write_during_pause
+    service.is_empty = True
+    await pass_ms(1000)
+    assert (service.is_empty, b"sibling" in here.get(1)) == (False, True)
+
+
+@in_virtual_time
+async def test_a_node_that_has_lost_a_region_of_its_log_repairs_itself_without_periodic_rounds():
+    cluster, service = started(interval_ms=0)
+    cluster.sides[FIRST].engine.doubtful = True
+    await pass_ms(100_000)
+    assert service.is_complete

@@ -24,8 +24,8 @@ differs both times and at least one side has not changed. If both sides have cha
 key. Such a key is called *busy* (``keys_moving`` in the statistics), and is skipped.
 
 With ``merge_busy_keys``, busy keys are merged too. A node that is to become a replica needs that, because it
-must end up with everything that the peer has, however busy a key is. So does a round that a tombstone purge
-proof waits for.
+must end up with everything that the peer has, however busy a key is. So does a node that has lost data, and a
+round that a tombstone purge proof waits for.
 
 Trees and listings cover a key's version set as it is stored (``KeyState.full``). ``Sets`` compares it without
 its purgeable tombstones (``KeyState.pruned``), so that a replica does not get back what it has purged. If the
@@ -238,13 +238,15 @@ class MerkleComparison:
     async def _descend(self, n: Copies, partitions: Sequence[int]) -> list[int]:
         """Descend the trees of some partitions, and return the differing leaves by global number."""
         await wait_for_flushes(self._trees)
-        built = partitions if self._trees.are_built else []
-        self._incomplete.update(set(partitions) - set(built))
+        if not self._trees.are_built:
+            self._progress.unbuilt += len(partitions)
+            self._incomplete.update(partitions)
+            return []
         # Keep these trees, because a rebuild during the descent would show false differences.
-        trees = {partition: self._trees.tree(n, partition) for partition in built}
+        trees = {partition: self._trees.tree(n, partition) for partition in partitions}
         # By partition, the nodes of the current level that differ, as uint32. The descent starts at node 0,
         # the root. All trees have the same shape.
-        differing = {partition: messages.pack([0], UINT32) for partition in built}
+        differing = {partition: messages.pack([0], UINT32) for partition in partitions}
         shape = self._trees.tree(n, 0)
         for level in range(shape.depth):
             width, child_width = shape.width(level), shape.width(level + 1)

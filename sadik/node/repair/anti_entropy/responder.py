@@ -151,7 +151,10 @@ class ExchangeResponder:
     def _compare_keys(self, request: messages.Same) -> messages.Flags:
         """Check for each key whether the local version set has the peer's fingerprint."""
         count = len(request.digests) // DIGEST_BYTES
-        if not 1 <= count <= messages.SAME_KEYS_MAX or len(request.fingerprints) != UINT64 * count:
+        are_aligned = (
+            len(request.digests) == DIGEST_BYTES * count and len(request.fingerprints) == UINT64 * count
+        )
+        if not (are_aligned and 1 <= count <= messages.SAME_KEYS_MAX):
             raise ProtocolError(
                 f"invalid request: {count} keys and {len(request.fingerprints)} bytes of fingerprints"
             )

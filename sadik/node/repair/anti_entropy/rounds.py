@@ -14,7 +14,7 @@ pushes the version sets that the peer lacks. This module also receives the peers
   only one replica of each site compares a partition. The others get the differences within their site.
 * A round AFTER_LOST_HINTS compares all shared partitions with all peers.
 * An URGENT round does so too, or compares one partition with all peers. It runs on request, and while this
-  node is incomplete. With ``interval_ms=0``, the third case below starts no round by itself.
+  node is incomplete.
 
 A round is *full* if it compares all shared partitions with all peers.
 
@@ -108,7 +108,7 @@ class AntiEntropy(BackgroundWorker):
         push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
             if it is durable there.
         interval_ms: The mean wait between two rounds. With 0, rounds run only on request, after hints were
-            lost, and while this node is empty or has a gap.
+            lost, and while this node is incomplete.
         sync_data: Returns once all current data is on disk.
         copies: Given a space (the engine's label of a bucket), returns that bucket's N. For space 0 it
             returns the N of all buckets.
@@ -354,12 +354,11 @@ class AntiEntropy(BackgroundWorker):
 
     def _due_round(self) -> RoundKind | None:
         """Return the kind of round that should run without a request, if any."""
-        has_lost_hints = self._hints.losses != self._losses_repaired
-        if not (self._interval_ms or has_lost_hints or self._lacks_data):
-            return None
         if not self.is_complete:
             return RoundKind.URGENT
-        return RoundKind.AFTER_LOST_HINTS if has_lost_hints else RoundKind.PERIODIC
+        if self._hints.losses != self._losses_repaired:
+            return RoundKind.AFTER_LOST_HINTS
+        return RoundKind.PERIODIC if self._interval_ms else None
 
     async def _run_round(self, kind: RoundKind, partition: int | None = None) -> None:
         """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
@@ -411,6 +410,7 @@ class AntiEntropy(BackgroundWorker):
         """Record the three independent results of a round of all partitions that had no failure."""
         # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
         # while B is down, B may have the only copy of a write that A and B had acknowledged.
+        # Refused keys are ignored, because an oversized one would keep the node incomplete for good.
         if kind is not RoundKind.PERIODIC and not self._errors:
             self.full_rounds += 1
             # The round repairs only the losses from before its start. A later one, such as a second drop of
@@ -464,7 +464,8 @@ class AntiEntropy(BackgroundWorker):
     async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
         """Compare one partition, or all shared ones, with a node, unless that node is down."""
         view = self._view
-        if view is None or node not in view.nodes:  # The layout has changed since the round began.
+        # The node has left the layout. That change has made an earlier exchange of this round fail.
+        if view is None or node not in view.nodes:
             return
         if not view.up[view.nodes.index(node)]:
             if all_peers:
@@ -485,18 +486,19 @@ class AntiEntropy(BackgroundWorker):
             call=partial(self._call, node, layout=view.layout.mark),
             push=partial(self._push_items, node),
             pause=self._pause,
-            merge_busy_keys=self.merges_busy_keys,
+            # A busy key may have an older sibling that this node has lost.
+            merge_busy_keys=self.merges_busy_keys or not self.is_complete,
             pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
             # If both nodes initiate at once, they start at opposite ends and share the work.
             in_reverse=self._me > node,
         )
-        await self._record_failure_of(node, self._compare(comparison))
+        await self._record_failure_of(node, self._compare(comparison, view.layout.mark))
         if self._round.keys_repaired > repaired:
             log.info(
                 "anti-entropy with node %s: %d keys repaired", node, self._round.keys_repaired - repaired
             )
 
-    async def _compare(self, comparison: Callable[..., MerkleComparison]) -> None:
+    async def _compare(self, comparison: Callable[..., MerkleComparison], layout_mark: int) -> None:
         """Run a comparison, and retry it while the two nodes have different bucket metadata.
 
         A bucket flush that gossip is still spreading would otherwise make the whole round fail.
@@ -504,6 +506,8 @@ class AntiEntropy(BackgroundWorker):
         for retries in reversed(range(_BEGINS_MAX)):
             try:
                 await comparison(begin=self.begin()).run()
+                # Under a new layout, the peers that the round has passed may share other partitions.
+                self._check_layout(layout_mark)
                 return
             except Unavailable as error:
                 # A peer's refusal arrives only as a text.

@@ -61,6 +61,7 @@ def test_garbage_in_a_question_is_a_protocol_error_and_nothing_else(data: st.Dat
         Sets(b"", b"", b""),
         Sets(bytes(16), bytes(8), bytes(16)),
         Sets(bytes(15), bytes(8), bytes(8)),
+        messages.Same(7, bytes(17), bytes(8)),
     ],
 )
 def test_question_beyond_what_there_is_is_refused(question: messages.ExchangeRequest) -> None:
