@@ -8,7 +8,6 @@ An ``Item`` is a record as nodes exchange it: its digest, its name and its versi
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
 
 from sadik.comms.peers import Peers
@@ -100,8 +99,11 @@ class RecordDelivery:
         send_without_reply(self._peers, others, item)
         for node in others:
             if not self._peers.is_up(node):
-                with contextlib.suppress(SadikError):
+                try:
                     self._hints.add_key(node, digest, name)
+                except SadikError:
+                    # This count starts anti-entropy, which brings the record instead.
+                    self._hints.given_up += 1
 
     def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
         """Return the current primaries of the key with this digest and name."""

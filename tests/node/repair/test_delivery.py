@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sadik.comms.messages import Kind, encode
+from sadik.errors import LimitReached
 from sadik.kernels import packets, replica
 from sadik.node.data.items import digest_of_name
 from sadik.node.repair.anti_entropy import messages as messages
@@ -76,3 +77,11 @@ def test_only_another_site_is_asked_which_hints_it_lacks(owner, count):
     )
     assert run(delivery_of(node).push_hints(owner, [ITEM, item_of(2, ITEM[2])])) == bytes(2)
     assert packets.decode_sets([node.peers.call.call_args.args[2]])[1] == [count]
+
+
+def test_a_refused_hint_for_a_revived_key_counts_as_lost():
+    node, down = Scripted(n=5), LAYOUT.names[-1]
+    node.peers.is_up = lambda peer, *lane: peer != down
+    node.hints.add_keys = Mock(side_effect=LimitReached("the hint store is full"))
+    delivery_of(node).replicate(ITEM)
+    assert node.hints.losses == 1

@@ -77,3 +77,12 @@ def test_a_hint_may_fill_the_store_exactly(store):
     store_on(MemoryEngine(), HandClock(), bytes_max=size).add_sets(B, [item])
     with pytest.raises(LimitReached):
         store_on(MemoryEngine(), HandClock(), bytes_max=size - 1).add_sets(B, [item])
+
+
+def test_a_key_only_hint_that_replaces_a_malformed_one_is_no_element(store, engine):
+    key, name, _ = element = named(name_of(1) + b"%cx" % typed.SET)
+    store.add_sets(B, [element])
+    (hint,) = take_all(store, B)
+    engine.put(hint.hint_digest, name, b"garbage", engine.entries(hint.hint_digest)[0].space)
+    store.add_key(B, key, name)
+    assert store.elements(key_of(1)) == {}

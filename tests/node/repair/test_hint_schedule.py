@@ -89,3 +89,17 @@ async def test_a_failed_push_ends_the_round_and_names_its_cause(caplog):
     await sender.connect()
     assert len(sender.pushed) == 1
     assert caplog.messages[0].endswith("n003: no link")
+
+
+@in_virtual_time
+async def test_a_wait_ends_once_the_present_hints_are_delivered_even_if_new_ones_arrive():
+    sender = Sender(["n003"])
+    waiting = asyncio.create_task(sender.replay.wait(3))
+    await pass_ms(100)
+    await sender.connect()
+    while sender.store.waiting:
+        await pass_ms(1)
+    await sender.connect()
+    sender.error = Unavailable("no link")
+    sender.store.add_sets("n003", [item_of(99)])
+    assert await waiting

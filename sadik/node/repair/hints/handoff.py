@@ -186,13 +186,18 @@ class HintedHandoff(BackgroundWorker):
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         # The next round to begin will see every current hint.
-        wanted = {owner: self._delivery_to(owner).rounds_begun + 1 for owner in self._hint_store.waiting}
+        wanted = [
+            (delivery, delivery.rounds_begun + 1)
+            for delivery in map(self._delivery_to, self._hint_store.waiting)
+        ]
         while True:
+            # `_due` discards a delivery once its owner has no hints. Later hints get a new one.
             left = [
                 delivery
-                for owner, number in wanted.items()
-                if owner in self._hint_store.waiting
-                and (delivery := self._delivery_to(owner)).last_clean_round < number
+                for delivery, number in wanted
+                if delivery.owner in self._hint_store.waiting
+                and self._deliveries.get(delivery.owner) is delivery
+                and delivery.last_clean_round < number
             ]
             left_s = deadline - loop.time()
             if not left or left_s <= 0:

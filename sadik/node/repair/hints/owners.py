@@ -65,8 +65,8 @@ class HintOwner(OwnerRange):
                     self._rewritten.add(packed[at : at + DIGEST_BYTES])
 
 
-def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
-    """Find the owners of the hints that earlier runs have stored.
+def find_owners(engine: Engine, now_ms: int) -> tuple[dict[NodeId, HintOwner], int]:
+    """Find the owners of the hints that earlier runs have stored. Also returns the number of removed hints.
 
     All hint digests of an owner share their first byte, so the first hint in each of the 256 ranges finds
     nearly all owners. The scan continues if owners share a byte, or hints are corrupt.
@@ -98,11 +98,11 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
             if page:
                 ranges[page[-1].digest] = last
         count = PAGE_HINTS
-    for space, hint_digest in corrupt:
-        if space in unknown:
-            log.warning("removed a corrupt hint whose target node is unknown")
-            engine.remove(hint_digest)
-    return owners
+    ownerless = [hint_digest for space, hint_digest in corrupt if space in unknown]
+    for hint_digest in ownerless:
+        log.warning("removed a corrupt hint whose target node is unknown")
+        engine.remove(hint_digest)
+    return owners, len(ownerless)
 
 
 def try_decode(value: bytes | bytearray | None, name: bytes, hint_digest: bytes) -> Hint | None:

@@ -112,15 +112,15 @@ class HintStore:
         with suppress(StorageError):
             # Earlier versions stored totals under this digest.
             engine.remove(bytes(DIGEST_BYTES))
-        self._owners = find_owners(engine, clock.wall_ms())
+        self._owners, dropped = find_owners(engine, clock.wall_ms())
         self.has_sets = self._any_owner_has_sets()
         # Compute this now, because it takes milliseconds, which would delay the first hint of an outage.
         self._free_bytes = bytes_max - engine.statistics().live_bytes
         # A filter for `may_have_sets`, indexed by the first two bytes of a key's digest: 1 if a hint may hold
         # a set of such a key. No two partitions share an entry. After a restart all entries are set.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
-        self._stored = sum(map(self._count, self._owners.values()))
-        self._outcomes: dict[Outcome, int] = {"delivered": 0, "expired": 0, "dropped": 0}
+        self._stored = dropped + sum(map(self._count, self._owners.values()))
+        self._outcomes: dict[Outcome, int] = {"delivered": 0, "expired": 0, "dropped": dropped}
 
     # Adding
 
@@ -341,7 +341,7 @@ class HintStore:
                     if hint is None:
                         self.on_sets_removed()
                     elif (hint.owner, hint.digest[:8]) == (owner.owner, digest[:8]) and hint.digest != digest:
-                        if self.is_void(hint.owner, hint.name):
+                        if not hint.set or self.is_void(hint.owner, hint.name):
                             continue
                         known = elements.get(hint.digest, (b"", b""))[1]
                         elements[hint.digest] = (hint.name, versions.merge(known, hint.set))

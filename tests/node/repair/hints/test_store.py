@@ -517,7 +517,7 @@ def test_hints_of_nobody_are_removed_at_the_start(wall):
     add_keys(store_on(engine, wall), B, [1, 2])
     engine.put(key_of(1), name_of(1), b"not a hint", 4711)
     store = store_on(engine, wall)
-    assert engine.count(4711) == 0
+    assert (engine.count(4711), store.losses) == (0, 1)
     assert (store.statistics().present, balance(store)) == (2, 0)
 
 
