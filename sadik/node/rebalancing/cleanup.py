@@ -149,7 +149,7 @@ class PartitionCleanup:
                 if self._layout() != layout:
                     return empty
                 if page.unreadable:
-                    remaining += self._drop_corrupt(n, after, page.last)
+                    remaining += self._drop_corrupt(n, after, page.last, layout)
                 if page.taken:
                     remaining += await self._clean_page(n, page, replicas_of(partition), layout, failed)
                 after = page.last
@@ -165,7 +165,7 @@ class PartitionCleanup:
         self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - _STEP_NS)
         return self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(n))
 
-    def _drop_corrupt(self, n: Copies, after: bytes, last: bytes) -> int:
+    def _drop_corrupt(self, n: Copies, after: bytes, last: bytes, layout: int) -> int:
         """Remove the permanently corrupt records of a page; returns the number of other unreadable ones.
 
         The current replicas were filled from a quorum that did not need these records. A record stays if this
@@ -182,6 +182,7 @@ class PartitionCleanup:
                 # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
                 known = self._store.buckets.replica_counts_of(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
+                    self._renew_actor(layout)
                     # `Store.remove_records` needs the record's fingerprint, which cannot be computed.
                     engine.remove(entry.digest)
                 else:
@@ -257,7 +258,8 @@ class PartitionCleanup:
             items = _items(page, different)
             await self._rest(sum([len(version_set) for _, _, version_set in items]))
             # With the reason "hint", the receiver replies only once it has the keys on disk.
-            statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
+            with peer_errors_as_unavailable():
+                statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
             self._began_ns = self._clock.monotonic_ns()
             self.progress.keys_sent += len(items)
             is_stored[different] = np.frombuffer(statuses, np.uint8) == 0
@@ -278,7 +280,9 @@ class PartitionCleanup:
         stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
         packed = versions.fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
         current = np.frombuffer(packed, np.uint64)
-        removable = np.flatnonzero(is_stored & (current == fingerprints))
+        # If the values have grown, the read may end early. The other keys then stay for the next cleanup.
+        count = stored.taken
+        removable = np.flatnonzero(is_stored[:count] & (current == fingerprints[:count]))
         digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * removable).tolist()]
         self._store.remove_records(n, digests, fingerprints[removable].tobytes())
         self.progress.keys += len(digests)

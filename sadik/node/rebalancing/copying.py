@@ -293,7 +293,8 @@ class PartitionFetcher:
 
     async def _throttled_push(self, node: NodeId, items: Sequence[Item]) -> bytes:
         await self._rest(sum(len(stored) for _, _, stored in items))
-        statuses = await push(self._peers, node, items, "exchange")
+        with peer_errors_as_unavailable():
+            statuses = await push(self._peers, node, items, "exchange")
         self._resumed_ns = self._clock.monotonic_ns()
         return statuses
 

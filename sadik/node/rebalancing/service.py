@@ -441,7 +441,7 @@ class RebalancingService(BackgroundWorker):
                 unsynced = [node for node in nodes if node not in compared.get(partition, ())]
                 # Wait only while some old replica that is still a member remains to be compared, and the
                 # uncompared ones could hold a write quorum by themselves.
-                if len(nodes) - len(unsynced) < len(still_members) and self._may_miss_write(
+                if not present.isdisjoint(unsynced) and self._may_miss_write(
                     layout, change, me, unsynced, nodes, new[partition]
                 ):
                     old_names = ", ".join(nodes)
@@ -474,6 +474,8 @@ class RebalancingService(BackgroundWorker):
         After a change of the layout all keys are checked, because buckets differ in their N. Later calls
         check only the partitions that this node holds for no bucket.
         """
+        late_until_ns = self._stepped_ns + int(_LATE_S * 1e9)
+        began_ns = self._clock.monotonic_ns()
         view = self._members.view
         factors = sorted(self._buckets.replica_counts(), key=in_order)
         # By N, a mask of the partitions of which this node is not a replica.
@@ -494,12 +496,11 @@ class RebalancingService(BackgroundWorker):
             return _RETRY_S
         if rescans:
             self._rescanned_mark = layout.mark
-        late_s = _LATE_S - (self._clock.monotonic_ns() - self._stepped_ns) / 1e9
         if self._cleaned_mark != layout.mark:
-            # A request under the previous layout may still write to this node, so clean up once more after
-            # `_LATE_S` before reporting the cleanup as complete.
-            if late_s > 0:
-                return late_s
+            # A request under the previous layout may write to a partition that this pass has already cleaned.
+            # So only a pass that has begun after `_LATE_S` completes the cleanup.
+            if began_ns < late_until_ns:
+                return max(0, late_until_ns - self._clock.monotonic_ns()) / 1e9
             self._cleaned_mark = layout.mark
             self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
         return _REST_S

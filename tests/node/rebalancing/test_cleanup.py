@@ -244,3 +244,56 @@ def test_an_owner_that_answers_for_no_key_is_not_asked_again() -> None:
             assert not missing(made, "n3", range(50))
 
     run(scenario())
+
+
+def test_keys_beyond_a_short_read_stay_for_the_next_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
+            await fill(made, range(KEYS))
+            giver = Giver(made, "n3")
+            giver.keep_all()
+            with monkeypatch.context() as patch:
+                patch.setattr(cleanup, "VALUE_BYTES_MAX", 500)
+                assert await giver.give() < set(giver.owners)
+            assert await giver.give() == set(giver.owners)
+
+    run(scenario())
+
+
+def test_the_removal_of_a_corrupt_record_alone_draws_a_new_actor() -> None:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
+            await fill(made, range(200))
+            giver = Giver(made, "n3")
+            giver.keys = giver.keys[:1]
+            giver.keep_all()
+            engine: Any = giver.node.engine
+            found = engine._keydir.find(made.digest(giver.keys[0], TWO))
+            made.disks["n3"].flip(engine._log.segments[found.segment].path, found.offset + 60)
+            actor = giver.node.store.actor
+            assert await giver.give() == set(giver.owners)
+            assert giver.node.store.actor != actor
+
+    run(scenario())
+
+
+def test_a_storage_error_of_one_owner_leaves_the_keys_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    push = cleanup.push
+
+    async def refuse_at_n1(peers: Any, node: NodeId, *items: Any, **reason: Any) -> bytes:
+        if node == "n1":
+            raise StorageFull("the disk is full")
+        return await push(peers, node, *items, **reason)
+
+    monkeypatch.setattr(cleanup, "push", refuse_at_n1)
+
+    async def scenario() -> None:
+        async with Cluster(3) as made:
+            await fill(made, range(50))
+            giver = Giver(made, "n3")
+            giver.keep_all()
+            for key in giver.keys:
+                made.put("n1", key, b"", TWO)
+            assert await giver.give() == set(giver.owners)
+
+    run(scenario())

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from sadik.errors import SadikError
+from sadik.errors import SadikError, StorageFull
 from sadik.ids import NodeId
+from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.rebalancing import copy_progress, copy_source
+from sadik.node.rebalancing import copy_progress, copy_source, copying
 from tests.node.cluster import SET, Cluster, run
+from tests.node.coordinator.scripted_peers import version
 from tests.node.rebalancing.stories import KEYS, TWO, VERSION, Takers, fill, missing
 
 
@@ -262,5 +265,23 @@ def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
             await takers.fetch_partitions("n3", sources={partition_of(made, key): ["n2", "n3"]})
             assert made.holds("n2", key, TWO)
             assert made.loop.time() - began_s > 1.5
+
+    run(scenario())
+
+
+def test_a_storage_error_of_an_old_replica_is_noted_as_its_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copying, "push", AsyncMock(side_effect=StorageFull("the disk is full")))
+
+    async def scenario() -> None:
+        async with Cluster(3) as made:
+            await fill(made, range(50))
+            takers = Takers(made)
+            await made.wait_until(lambda: all(made.node(name).trees.are_built for name in made.names))
+            # Only the new replica has these keys, so the comparisons push them.
+            keys = [b"new %d" % number for number in range(20)]
+            items = [(made.digest(key, TWO), digest.address_name(TWO, key), version(b"v")) for key in keys]
+            made.node("n3").store.merge_items(items)
+            await takers.fetch_partitions("n3")
+            assert takers.copies["n3"].statistics.errors == ["n1: the disk is full", "n2: the disk is full"]
 
     run(scenario())

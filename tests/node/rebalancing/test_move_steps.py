@@ -174,3 +174,27 @@ async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(mon
         assert not node.service.ensure_cleaned_up()
         await pass_ms(600)
     assert node.service.ensure_cleaned_up()
+
+
+@in_virtual_time
+async def test_compared_replicas_that_have_left_do_not_stand_in_for_an_uncompared_member(monkeypatch):
+    node = Mover(monkeypatch)
+    node.buckets.set_properties(b"b", BucketProperties(w=1))
+    node.present, node.silent = {ME, LEAVING}, {LEAVING}
+    node.commit()
+    await pass_ms(9000)
+    assert ("not yet been synced" in node.service.waits, node.members.advance.called) == (True, False)
+
+
+@in_virtual_time
+async def test_a_cleanup_that_begins_before_the_last_late_request_is_repeated(monkeypatch):
+    async def slow(n, partitions, replicas_of):
+        await pass_ms(11_000)
+        return partitions
+
+    node = Mover(monkeypatch)
+    node.clean_up.side_effect = slow
+    await pass_ms(12_000)
+    assert not node.reports_whole()
+    await pass_ms(12_000)
+    assert node.reports_whole()
