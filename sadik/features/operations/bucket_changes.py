@@ -138,14 +138,14 @@ class BucketChanges(PropertyChanges):
                 raise LimitReached(f"cannot set n={n}: {shortages[0]}; {NOTHING_DONE}")
         return await super()._resize(bucket, n)
 
-    async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
+    def _store_change(self, bucket: bytes, change: PropertyChange) -> int:
         """Store new properties, unless a conversion has begun or ended since they were checked."""
         known = self._buckets.get(bucket)
         if known.is_converting:
             raise being_converted(bucket)
         if _needs_conversion(known.properties, change.properties):
             raise Unavailable(f"bucket {repr(bucket)[1:]} was converted concurrently; try again")
-        await super()._store_change(bucket, change)
+        return super()._store_change(bucket, change)
 
     async def remove(self, bucket: bytes) -> bool:
         """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""

@@ -102,9 +102,8 @@ class WritePauses(Feature):
         self._hints, self._anti_entropy = hints, anti_entropy
         self._meter = meter
         self._timeout_ms = timeout_ms
-        # The expiry timer of each hold, by bucket and holder. The holder identifies a flush, or is the
-        # initiator of a failback, so that concurrent ones do not end each other's holds. It is "" for all
-        # other holds.
+        # The expiry timer of each hold, by bucket and holder. The holder names the initiator of a PAUSE call,
+        # or identifies a flush, so that one initiator does not end the hold of another.
         self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._endpoint = Endpoint(
@@ -190,7 +189,7 @@ class WritePauses(Feature):
         return await self._ask_all(nodes, PauseRequest(name, holds=True))
 
     async def sync_metadata(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
-        """Exchange a bucket's metadata with some nodes, and end their holds.
+        """Exchange a bucket's metadata with some nodes, and end this node's holds there.
 
         During the pause of a conversion, each node replies only when its requests have ended. Raises as
         ``hold``.
@@ -286,7 +285,7 @@ class WritePauses(Feature):
         bucket = self._buckets.for_merge(name)
         if request.metadata:
             self._buckets.merge(request.metadata)
-        holder = sender if request.is_failback else ""
+        holder = f"{sender} failback" if request.is_failback else sender
         is_drained = False
         match request.action:
             case PauseAction.REPAIR:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from sadik.errors import InvalidRequest, Unavailable, cause_of
+from sadik.errors import InvalidRequest, SadikError, Unavailable, cause_of
 from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.layout import Layout
@@ -102,8 +102,12 @@ class PropertyChanges:
     async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
         known, properties = self._buckets.get(bucket), change.properties
         self._check(known, properties)
-        async with self._resizing(known, properties.n), self._pausing_for_sites(known, properties):
-            await self._store_change(bucket, change)
+        async with self._resizing(known, properties.n):
+            async with self._pausing_for_sites(known, properties):
+                ticket = self._store_change(bucket, change)
+            # Wait for the disk only now. A slow sync would outlast the pause, and other nodes would resume
+            # their writes before they have the new properties.
+            await self._sync.durable(ticket)
 
     def _check(self, bucket: Bucket, properties: BucketProperties) -> None:
         check_properties(properties)
@@ -139,7 +143,7 @@ class PropertyChanges:
         is_resized = await self._resize(bucket, n)
         try:
             yield is_resized
-        except (InvalidRequest, Unavailable) as error:
+        except SadikError as error:
             if not is_resized:
                 raise
             reason = cause_of(error)
@@ -203,12 +207,10 @@ class PropertyChanges:
                     )
             yield
 
-    async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
-        """Store the new properties durably. Gossip spreads them."""
+    def _store_change(self, bucket: bytes, change: PropertyChange) -> int:
+        """Store the new properties, and return the ticket of that write. Gossip spreads them."""
         timestamp = 0 if change.has_lowest_timestamp else self._store.timestamp_above(0)
-        await self._sync.durable(
-            self._buckets.set_properties(bucket, change.properties, timestamp, change.named)
-        )
+        return self._buckets.set_properties(bucket, change.properties, timestamp, change.named)
 
 
 def _keeps_replicas(layout: Layout, *, old_n: Copies, new_n: Copies) -> bool:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from sadik.errors import Unavailable
+from sadik.errors import StorageFull, Unavailable
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.messages import PauseRequest
+from sadik.node.keyspace.property_changes import PropertyChanges
 from tests.network import in_virtual_time
 from tests.node.cluster import Cluster
 
@@ -178,3 +180,35 @@ async def test_no_node_is_ready_to_return_while_a_running_node_is_out_of_reach()
         assert not ready()
         await nodes.kill("n4")
         await nodes.wait_until(lambda: ready() == {"n1", "n2", "n3"})
+
+
+@in_virtual_time
+async def test_a_planned_hand_over_keeps_its_pause_when_that_of_another_node_ends():
+    async with marked_cluster() as nodes, hand_over(nodes, PLANNED):
+        async with hand_over(nodes, PLANNED, "n2"):
+            pass
+        assert held(nodes) == [*NAMES]
+
+
+def changes_with_sync(node, durable):
+    return PropertyChanges(node.members, node.store, SimpleNamespace(durable=durable), node.pauses, None)
+
+
+@in_virtual_time
+async def test_all_nodes_get_a_new_home_during_the_pause_even_if_the_disk_is_slow():
+    async def durable(ticket):
+        seen.extend(nodes.node(name).buckets.get(b"jobs").properties.home for name in NAMES)
+
+    async with marked_cluster() as nodes:
+        seen = []
+        await changes_with_sync(nodes.node("n1"), durable).change(b"jobs", {"home": "b"})
+        assert seen == ["b"] * 4
+
+
+@in_virtual_time
+async def test_a_storage_error_after_a_new_n_says_that_n_has_changed():
+    async with marked_cluster() as nodes:
+        changes = changes_with_sync(nodes.node("n1"), AsyncMock(side_effect=StorageFull("the disk is full")))
+        with pytest.raises(Unavailable, match="n has changed to 2") as raised:
+            await changes.change(b"jobs", {"n": 2})
+        assert raised.value.maybe_applied
