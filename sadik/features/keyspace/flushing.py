@@ -39,7 +39,7 @@ from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership
-from sadik.node.buckets.bucket import Bucket
+from sadik.node.buckets.bucket import ELEMENTS, Bucket
 from sadik.node.data.items import digest_of_key
 from sadik.node.data.store import Store
 from sadik.node.keyspace.pauses import WritePauses, being_converted
@@ -118,7 +118,7 @@ class BucketFlusher:
         self._count += 1
         holder = f"{self._me} {self._count}"
         hold, release = TruncateRequest.hold(name, holder), TruncateRequest.release(name, holder)
-        held: Collection[NodeId] = ()
+        held: dict[NodeId, TruncateReply] = {}
         try:
             for attempts_left in reversed(range(_HOLD_ATTEMPTS)):
                 began_ns = self._store.clock.monotonic_ns()
@@ -142,13 +142,20 @@ class BucketFlusher:
             with self._pauses.writing([name]):
                 await self.flush_paused(name)
         except SadikError:
-            # Release without waiting for replies, so that the client does not wait twice for a node that
-            # hangs.
-            self._pauses.release_here(name, holder)
-            for node in sorted({*held} - {self._me}):
-                self._endpoint.begin(node, release, lambda outcome: None)
+            self._release_without_waiting(held, release)
             raise
         await self._ask([self._me, *self._members.linked()], release)
+
+    def _release_without_waiting(self, held: dict[NodeId, TruncateReply], release: TruncateRequest) -> None:
+        """End the holds of a failed flush, so that the client does not wait twice for a node that hangs."""
+        self._pauses.release_here(release.bucket, release.holder)
+        linked = self._members.linked()
+        for node in sorted(held.keys() - {self._me}):
+            relays = [relay for relay, reply in held.items() if relay in linked and node in reply.linked]
+            if node in linked:
+                self._endpoint.begin(node, release, lambda outcome: None)
+            elif relays:
+                self._endpoint.begin(relays[0], replace(release, relay_to=node), lambda outcome: None)
 
     async def flush_paused(self, name: bytes) -> None:
         """Run the query and apply rounds of a flush. Raises like ``flush``.
@@ -258,10 +265,16 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
 
 
 def highest_timestamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
-    """Scan the keys of a bucket, without their elements, and yield the highest timestamp of each page."""
-    after = b""
-    while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):
-        after = page[-1].digest
-        yield max(
-            [versions.timestamp_max(entry.value) for entry in page if entry.value is not None], default=0
-        )
+    """Scan the keys and the elements of a bucket, and yield the highest timestamp of each page.
+
+    An element may be newer than its key. If the flush timestamp missed it, it would revive its collection.
+    """
+    for part in (0, ELEMENTS):
+        after = b""
+        while bucket.stored and (
+            page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space | part)
+        ):
+            after = page[-1].digest
+            yield max(
+                [versions.timestamp_max(entry.value) for entry in page if entry.value is not None], default=0
+            )

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.errors import QuorumMissed
+from sadik.errors import QuorumMissed, Unavailable
 from sadik.features.collections import revival
 from sadik.node.buckets.registry import BucketProperties
 from tests.commands.nodes import BUCKETS, OK, done, serving, slow_link
@@ -153,5 +153,41 @@ def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
             assert nodes.node("n1").trees.retiring
             assert (await set_properties(caller, consistent=True, slots=slots))["consistent"]
             assert await caller("EXISTS", *keys[:20]) == 0
+
+    run(scenario())
+
+
+def test_a_flush_after_a_restart_hides_elements_that_are_ahead_of_the_clock():
+    async def scenario():
+        async with serving(3, "plain") as nodes:
+            await nodes.caller("n1")("HSET", "hash", "old", 1)
+            for life in nodes.lives.values():
+                life.clock.offset_ms += 450
+            await nodes.caller("n1")("HSET", "hash", "ahead", 1)
+            await nodes.pass_s(0.01)
+            for name in nodes.names:
+                nodes.crash(name)
+            for name in nodes.names:
+                await nodes.restart(name, agreed=name == nodes.names[-1])
+            await nodes.node("n1").bucket_changes.flush([BUCKET])
+            await nodes.pass_s(2)
+            assert await nodes.caller("n2")("HKEYS", "hash") == []
+
+    run(scenario())
+
+
+def test_a_failed_flush_releases_the_nodes_behind_a_relay():
+    async def scenario():
+        async with Cluster(3) as nodes:
+            await nodes.isolate("n1", "n3")
+
+            def fail():
+                raise Unavailable("a test")
+
+            before_order(nodes, "n1", fail)
+            with pytest.raises(Unavailable, match="a test"):
+                await nodes.node("n1").bucket_changes.flush([BUCKET])
+            await nodes.pass_s(0.1)
+            assert not any(nodes.node(name).buckets.paused for name in nodes.names)
 
     run(scenario())
