@@ -15,6 +15,7 @@ import asyncio
 import base64
 import shutil
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -244,14 +245,13 @@ class Checkpoints:
         if name not in pinned.files:
             raise InvalidRequest(f"the checkpoint has no file {name[:100]!r}")
         began_ns = pinned.used_ns = self._clock.monotonic_ns()
-        file = self._files.open(pinned.files[name].path)
+        path = pinned.files[name].path
         try:
-            # Read in a worker thread, because the file may not be in the page cache.
-            piece = await computed(self._worker.compute, lambda: file.read_at(PIECE_BYTES, offset))
+            with closing(self._files.open(path)) as file:
+                # Read in a worker thread, because the file may not be in the page cache.
+                piece = await computed(self._worker.compute, lambda: file.read_at(PIECE_BYTES, offset))
         except OSError as error:
-            raise StorageError(f"{file.path} cannot be read: {error}") from error
-        finally:
-            file.close()
+            raise StorageError(f"{path} cannot be read: {error}") from error
         await self._throttle.rest(self._clock.monotonic_ns() - began_ns, len(piece))
         return piece
 

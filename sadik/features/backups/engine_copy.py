@@ -36,7 +36,8 @@ class EngineCopy:
         directory: A new directory. The log is created in its subdirectory ``part``.
 
     Attributes:
-        done: Resolves to the manifest and the files of the log, or to an error message.
+        done: Resolves to the manifest and the files of the log, or to an error message. Wait for it with
+            ``asyncio.wait``, which never cancels it.
         reserve_bytes: The disk space that the copy leaves free.
     Raises:
         StorageError: The copy cannot begin.

@@ -158,7 +158,7 @@ class RestoreService:
             # records of another cluster may never have been here.
             if cluster_id == self._cluster_id:
                 wanted = {
-                    name: [i for i in indexes if not is_outdated(_item(batch, i))]
+                    name: [i for i in indexes if not _is_valid_and_outdated(_item(batch, i), is_outdated)]
                     for name, indexes in wanted.items()
                 }
                 left_out["outdated"] = batch.count - left_out["hidden"] - _count(wanted)
@@ -346,6 +346,13 @@ def _is_flushed(stored: bytes, flushed_at: int) -> bool:
     return False
 
 
+def _is_valid_and_outdated(item: Item, is_outdated: Callable[[Item], bool]) -> bool:
+    """An invalid version set is never outdated. It is left for the replicas, which refuse it."""
+    with suppress(CorruptRecord):
+        return is_outdated(item)
+    return False
+
+
 def _document(records: int, *, live: int, refused: int, reasons: list[str]) -> dict[str, Any]:
     # The public field `keys` counts all records, including elements.
     return {"keys": records, "live": live, "hidden": 0, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
@@ -358,4 +365,4 @@ def _format_bucket(name: bytes) -> str:
 def _format_key(name: bytes) -> str:
     """Format a key and its bucket for a message."""
     bucket, key = bucket_of(name), key_of(name)
-    return f"key {key[:100]!r} of bucket {bucket!r}".replace(" b'", " '")
+    return f"key {repr(key[:100])[1:]} of {_format_bucket(bucket)}"

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from sadik.api.http.routes.services import Backups
-from sadik.errors import InvalidRequest, StorageFailed, Unavailable
+from sadik.errors import InvalidRequest, StorageError, StorageFailed, Unavailable
 from sadik.features.backups import checkpoints
 from sadik.features.backups.checkpoints import PIECE_BYTES, NodeLog
 from sadik.sim.runtime.files import Fault, SimFiles
@@ -92,5 +92,17 @@ def test_a_disk_that_fails_is_no_backup() -> None:
         files.inject(Fault("sync"))
         with pytest.raises(StorageFailed, match="cannot back up this node"):
             await backups.checkpoints.begin("log")
+
+    run_with_backups(test)
+
+
+@pytest.mark.parametrize("operation", ["open", "read"])
+def test_a_file_that_cannot_be_read_is_a_storage_error(operation: str) -> None:
+    async def test(world: World, backups: Backups, files: SimFiles) -> None:
+        await world.server.run(b"0", [[b"SET", b"a", b"1"]])
+        held = await backups.checkpoints.begin("log")
+        files.inject(Fault(operation))
+        with pytest.raises(StorageError, match="cannot be read"):
+            await backups.checkpoints.read(held["checkpoint"], held["files"][0]["name"], 0)
 
     run_with_backups(test)

@@ -47,3 +47,25 @@ def test_what_a_node_does_not_take_is_named() -> None:
             await backups.restoring.merge(b"nonsense")
 
     run_with_backups(test)
+
+
+@pytest.mark.parametrize(("key", "quoted"), [(b"it's", '"it\'s"'), (b"a b'", '"a b\'"')])
+def test_a_refused_key_with_a_quote_is_named_exactly(key: bytes, quoted: str) -> None:
+    async def test(world: World, backups: Backups, files: SimFiles) -> None:
+        done = await backups.restoring.merge(packet((key, world.clock.wall_ms() + 3_600_000)))
+        assert done["reasons"][0].startswith(f"key {quoted} of bucket '0': ")
+
+    run_with_backups(test)
+
+
+def test_an_invalid_version_set_of_the_cluster_s_own_backup_is_refused_alone() -> None:
+    async def test(world: World, backups: Backups, files: SimFiles) -> None:
+        now_ms = world.clock.wall_ms()
+        valid = versions.event(b"", None, 7, timestamp_at(now_ms), payload=b"restored")
+        sets = {b"invalid": b"nonsense", b"valid": valid}
+        sent = encode_items([(b"x" * 16, digest.address_name(b"0", key), sets[key]) for key in sets], 3)
+        done = await backups.restoring.merge(sent, backups.restoring._cluster_id, now_ms)
+        # A single node purges tombstones at once, so each valid record of its own backup is outdated.
+        assert (done["outdated"], done["refused"]) == (1, 1)
+
+    run_with_backups(test)
