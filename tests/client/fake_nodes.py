@@ -196,9 +196,7 @@ def context_of(
     key: bytes, *entries: tuple[int, int], hint: int | None = None, cleared_at: int = 0, bucket: bytes = b"0"
 ) -> bytes:
     """As a node makes it."""
-    return encode_context(
-        entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, floor=cleared_at
-    )
+    return encode_context(entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, floor=cleared_at)
 
 
 def values(context: bytes, *payloads: bytes, expires_at_ms: int = -1) -> bytes:

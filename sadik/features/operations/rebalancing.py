@@ -122,7 +122,6 @@ class RebalancingOverview:
         # A limited rate says nothing about what the nodes can do.
         if fastest_rate and not limit:
             self._bytes_per_second = fastest_rate
-        bytes_left = max((reply.bytes_total - reply.bytes for reply in replies), default=0)
         is_moving = not layout.is_settled
         # Only a node that is fetching data knows why it is stalled. The others just wait for that node.
         waits = self._rebalancing.waits or next(
@@ -141,7 +140,7 @@ class RebalancingOverview:
             "bytes": sum(reply.bytes for reply in replies),
             "bytes_total": sum(reply.bytes_total for reply in replies),
             "bytes_per_second": sum(reply.bytes_per_second for reply in replies),
-            "left_ms": 1000 * bytes_left // fastest_rate if is_moving and fastest_rate else None,
+            "left_ms": _left_ms(replies, fastest_rate) if is_moving and fastest_rate else None,
             "bytes_per_second_max": limit,
             "work": [
                 {"node": node, **job._asdict()}
@@ -156,6 +155,14 @@ class RebalancingOverview:
                 ]
             ),
         }
+
+
+def _left_ms(replies: Iterable[RebalancingStatistics], assumed_rate: int) -> int:
+    """Estimate when the last node finishes. One that is not copying now is given ``assumed_rate``."""
+    return max(
+        1000 * (reply.bytes_total - reply.bytes) // (reply.bytes_per_second or assumed_rate)
+        for reply in replies
+    )
 
 
 def _node_entry(reply: RebalancingStatistics) -> dict[str, Any]:

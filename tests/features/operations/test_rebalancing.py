@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.operations.rebalancing import RebalancingRequest
+from sadik.features.operations.rebalancing import RebalancingOverview, RebalancingRequest
 from sadik.ids import NodeId
+from sadik.members.layout import COPYING
 from sadik.node.rebalancing.statistics import RebalancingStatistics
 from tests.node.cluster import Cluster, run
 
@@ -37,6 +40,20 @@ def test_parts_of_all_nodes_add_up() -> None:
             assert [node["up"] for node in found["nodes"]] == [True, True, False]
 
     run(scenario())
+
+
+@pytest.mark.parametrize(("rate", "left_ms"), [(10, 100_000), (0, 10_000)])
+def test_the_time_left_is_that_of_the_node_that_finishes_last(rate: int, left_ms: int) -> None:
+    """A node that is not copying yet is assumed to become as fast as the fastest."""
+    members = Mock()
+    members.state.layout = Mock(is_settled=False, step=COPYING)
+    moves = Mock(bytes_per_second_max=0)
+    overview = RebalancingOverview(members=members, moves=moves, peers=Mock(), amount_of=Mock(), timeout_ms=1)
+    replies = {
+        N1: RebalancingStatistics(bytes_total=200, bytes_per_second=100),
+        N2: RebalancingStatistics(bytes_total=1000, bytes_per_second=rate),
+    }
+    assert overview.document_of(replies)["left_ms"] == left_ms
 
 
 def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
