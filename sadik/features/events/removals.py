@@ -47,6 +47,7 @@ from sadik.errors import ProtocolError
 from sadik.features.events.expiry_checks import ExpiredRecord, ExpiryChecks
 from sadik.ids import NodeId, is_node_majority
 from sadik.kernels import digest
+from sadik.members.copies import Copies
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.key_routing import Routing
@@ -158,9 +159,11 @@ class RemovalAnnouncer(Feature):
         # This node's events of the current turn, and its latest reported ones, which a new link gets again.
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
-        # Both queues are ordered by the monotonic time of ``wait_for``.
+        # The queues are ordered by the monotonic time of ``wait_for``.
         self._waiting: deque[_Waiting] = deque(maxlen=_EVENTS_MAX)
-        self._overdue: deque[_Waiting] = deque(maxlen=_EVENTS_MAX)
+        # ``_may_announce`` depends on a bucket's N and on ``w=local``. Each combination has its own queue,
+        # so that a bucket with too few live nodes holds up no others. Empty queues are removed.
+        self._overdue: dict[tuple[Copies, bool], deque[_Waiting]] = {}
         peers.on_batch(Kind.ANNOUNCED, self._on_reports)
         peers.watch(self._on_link_up, self._on_link_down)
 
@@ -343,7 +346,9 @@ class RemovalAnnouncer(Feature):
         # true expiry announce first.
         has_just_rejoined = now_ns - self._rejoined_ns < 2 * wait_ns
         if not has_just_rejoined:
-            self._check_overdue(now_ns)
+            for queue in self._overdue.values():
+                self._check_overdue(queue, now_ns)
+            self._overdue = {group: queue for group, queue in self._overdue.items() if queue}
 
     def _note_routes(self) -> None:
         routes = self._batches.routes
@@ -370,19 +375,21 @@ class RemovalAnnouncer(Feature):
         while self._waiting and now_ns - self._waiting[0].since_ns > wait_ns:
             oldest = self._waiting.popleft()
             if self._is_unannounced(oldest.removal):
-                self._overdue.append(oldest)
+                properties = oldest.removal.bucket.properties
+                group = properties.n, properties.w == "local"
+                self._overdue.setdefault(group, deque(maxlen=_EVENTS_MAX)).append(oldest)
 
-    def _check_overdue(self, now_ns: int) -> None:
-        """Check the overdue removals in order, up to the first one that must wait longer."""
-        for _ in range(min(len(self._overdue), _CHECKS_PER_TICK)):
-            since_ns, removal = self._overdue[0]
+    def _check_overdue(self, queue: deque[_Waiting], now_ns: int) -> None:
+        """Check a queue's removals in order, up to the first one that must wait longer."""
+        for _ in range(min(len(queue), _CHECKS_PER_TICK)):
+            since_ns, removal = queue[0]
             if not self._is_unannounced(removal):
-                self._overdue.popleft()
+                queue.popleft()
                 continue
             # If routing has changed since the removal, its old and new coordinator may each have left it to
             # the other, so the short wait suffices. Otherwise the coordinator gets the long wait.
             is_due = removal.time_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
             if not (is_due and self._may_announce(removal.bucket)):
                 return
-            self._overdue.popleft()
+            queue.popleft()
             self.check(removal)
