@@ -25,8 +25,9 @@ class Protocol(NamedTuple):
 
 PROTOCOLS = {
     "witness": Protocol(
-        "node/quorums/site_quorums.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
-        "read_quorum,comparison_quorum node/coordinator/routing.py::_serving_by,_sites_of,_write_quorums,"
+        "node/quorums/site_quorums.py::LocalQuorums,local_quorums,_witnesses,nearest_quorums,"
+        "sites_with_quorum,read_quorum,comparison_quorum "
+        "node/coordinator/routing.py::_serving_by,_sites_of,_write_quorums,"
         "_relayed_partitions,_read_quorums "
         "node/coordinator/routing_inputs.py::site_ranks "
         "node/takeover/scopes.py::SiteScope",
@@ -36,7 +37,7 @@ PROTOCOLS = {
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/site_failover.py "
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
-        "finish_failback,_apply_marks "
+        "finish_failback,_step_scopes,_apply_marks "
         "node/keyspace/pauses.py::pause_and_replicate,_hold_and_drain,_serve_hold "
         "node/coordinator/routing_inputs.py::primaries_to_mark_stale "
         "node/quorums/site_quorums.py::joint_quorums node/quorums/selection.py::serving_primaries",
@@ -45,7 +46,7 @@ PROTOCOLS = {
         "node/keyspace/test_pauses.py slow_links/test_failback*.py",
     ),
     "stand-in": Protocol(
-        "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes "
+        "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes,_find_unmarked "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy node/takeover/publishing.py "
         "node/quorums/site_quorums.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",

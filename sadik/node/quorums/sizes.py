@@ -31,7 +31,8 @@ class QuorumSizes(NamedTuple):
         """Return True if a read must write its result back, so that later reads cannot return older data.
 
         That is so if reads see every acknowledged write, although two read quorums may be disjoint, as with
-        R=1 and W=N. One read could then return a write in flight, and a later read miss it.
+        R=1 and W=N. One read could then return a write in flight, and a later read miss it. PR and PW
+        do not count, because the guarantee is stated for R + W > N (``docs/consistency.md``).
         """
         # The local quorums of two sites are disjoint, and see a write only if it has reached every site.
         if self.r == quorum.LOCAL:
