@@ -61,6 +61,11 @@ _RETRY_MS = 5000
 _NO_RETRY = -1
 
 
+def _is_element(name: bytes) -> bool:
+    """Return True if a record's name continues after its key."""
+    return key_bytes(name) < len(name)
+
+
 def _may_hide_elements(stored: bytes) -> bool:
     """Return False for a key that has only ever held expiring strings, and so never had elements."""
     return versions.all_gone_at(stored) < 0
@@ -232,25 +237,26 @@ class CollectionCollector(Collector):
 
     def _can_skip(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bool:
         """Return True if the full scan can leave a record as it is. Unconfirmed expiries are queued."""
-        stored, key_length = entry.value or b"", key_bytes(entry.name)
-        # A name that continues after the key belongs to an element.
-        if key_length < len(entry.name):
-            parent = self._parent_of(entry.name[:key_length], bucket, as_of_ms)
-            timestamp = versions.timestamp_max(stored)
-            is_hidden = parent.is_gone or timestamp <= parent.cleared_at
-            # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. The
-            # scan must not remove it, so the key is queued for its confirmation or revival.
-            if is_hidden and timestamp > parent.confirmed_cleared_at and not versions.is_dead(stored):
-                self._left_to_expiry[digest_of_name(bucket, parent.name)] = None
-            return versions.is_lasting_value(stored, parent.confirmed_cleared_at)
+        stored = entry.value or b""
+        if _is_element(entry.name):
+            return self._can_skip_element(entry, bucket, as_of_ms)
         if super()._can_skip(entry, bucket, as_of_ms):
             return True
-        needs_confirmation = not versions.is_dead(stored) and self._needs_confirmation(
-            entry, bucket, as_of_ms
-        )
-        if needs_confirmation:
-            self._left_to_expiry[entry.digest] = None
-        return needs_confirmation
+        if versions.is_dead(stored) or not self._needs_confirmation(entry, bucket, as_of_ms):
+            return False
+        self._left_to_expiry[entry.digest] = None
+        return True
+
+    def _can_skip_element(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bool:
+        stored = entry.value or b""
+        parent = self._parent_of(key_name_of(entry.name), bucket, as_of_ms)
+        timestamp = versions.timestamp_max(stored)
+        is_hidden = parent.is_gone or timestamp <= parent.cleared_at
+        # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. The scan
+        # must not remove it, so the key is queued for its confirmation or revival.
+        if is_hidden and timestamp > parent.confirmed_cleared_at and not versions.is_dead(stored):
+            self._left_to_expiry[digest_of_name(bucket, parent.name)] = None
+        return versions.is_lasting_value(stored, parent.confirmed_cleared_at)
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bytes:
         """Prune a record. The purge of an element's tombstone counts as a use of its collection."""
@@ -271,9 +277,10 @@ class CollectionCollector(Collector):
         ignores_outages: bool = False,
     ) -> bytes:
         """Return a version set without its garbage; empty if the whole record can be removed."""
-        if key_bytes(name) < len(name):
+        if _is_element(name):
             return self._prune_element(bucket, name, stored, decoded, as_of_ms, ignores_outages)
         pruned = super()._prune_set(bucket, name, stored, decoded, as_of_ms, ignores_outages)
+        # A typed version set holds a counter or a head.
         if typed.is_typed(stored):
             _, values = decoded
             horizons = self._horizons(values, as_of_ms, ignores_outages)

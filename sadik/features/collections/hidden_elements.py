@@ -49,9 +49,17 @@ _COUNTED_BUCKETS: Final = 16_000
 """With more buckets, the engine's counts are incomplete. It counts 65,534 spaces, up to four a bucket."""
 
 
-def _may_hold_elements(store: Store, bucket: Bucket) -> bool:
+def _bucket_may_have_elements(store: Store, bucket: Bucket) -> bool:
     """False if all stored elements of a bucket are tombstones."""
     return store.engine.count(bucket.space | ELEMENTS) > 0 or len(store.buckets.by_name) > _COUNTED_BUCKETS
+
+
+def _time_to_judge(stored: bytes, bucket: Bucket, now_ms: int, confirmed_ms: int) -> int:
+    """Return the time as of which to read a key's version set, so that no unconfirmed expiry counts."""
+    # The leader of a strongly consistent bucket needs no confirmation.
+    if not bucket.is_strong and is_expiry_unconfirmed(stored, bucket.flushed_at, now_ms):
+        return min(now_ms, confirmed_ms)
+    return now_ms
 
 
 def _may_revive(stored: bytes, bucket: Bucket, at_ms: int, confirmed_ms: int) -> bool:
@@ -117,7 +125,7 @@ class HiddenElements:
 
     def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
         """Queue a key for the removal of its hidden elements. ``_ClearedKey`` explains the times."""
-        if not _may_hold_elements(self._store, bucket):
+        if not _bucket_may_have_elements(self._store, bucket):
             # There is nothing to remove, but the collection cache may still hold the empty collection.
             self._store.observer.forget_empty(key.digest)
             return
@@ -140,7 +148,10 @@ class HiddenElements:
         return all(time is None or time > time_ms for time in times)
 
     def step(self, now_ms: int) -> bool:
-        """Process a page of elements; False if no key is queued. A ``StorageError`` leaves keys queued."""
+        """Remove hidden elements from one page of each of the next keys; False if no key is queued.
+
+        It revives a key whose page has a newer element. A ``StorageError`` leaves the keys queued.
+        """
         engine = self._store.engine
         # The records of flushed buckets are discarded as a whole, so the scan skips their spaces.
         skipped_spaces = self._store.buckets.retiring
@@ -157,10 +168,7 @@ class HiddenElements:
                 break
             bucket = self._store.buckets.of_record(queued.name)
             stored = key_set or b""
-            at_ms = now_ms
-            if not bucket.is_strong and is_expiry_unconfirmed(stored, bucket.flushed_at, now_ms):
-                # Evaluate the key as of its confirmation, so that an unconfirmed expiry removes nothing.
-                at_ms = min(now_ms, queued.confirmed_ms)
+            at_ms = _time_to_judge(stored, bucket, now_ms, queued.confirmed_ms)
             cleared_at = self._cleared_at_of(digest, stored, bucket, at_ms)
             if not cleared_at:
                 reached.append((digest, b""))
@@ -186,6 +194,7 @@ class HiddenElements:
                 bound = self._removal_bound(stored, bucket, cleared_at, at_ms)
                 kind = newer_kind(page, queued.name, bound, at_ms)
                 if kind:
+                    # The collection lives on, so the elements between the two timestamps stay in it.
                     self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
                 else:
                     remove_up_to = bound
@@ -276,7 +285,7 @@ class CollectionSweeper(TombstoneSweeper):
             # purged, if they still have elements. Only a purge proof needs that.
             buckets = self._store.buckets.by_name.values() if self._is_requested() else ()
             self._examine_keys_with_elements(
-                {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
+                {bucket.name for bucket in buckets if _bucket_may_have_elements(self._store, bucket)}
             )
         return has_begun
 
@@ -289,7 +298,7 @@ class CollectionSweeper(TombstoneSweeper):
             return old
         # A key's tombstone stays while it has elements, which may have arrived after the delete.
         hiding: set[bytes] = set()
-        if _may_hold_elements(store, bucket):
+        if _bucket_may_have_elements(store, bucket):
             for entry in entries:
                 after, last = range_of(entry.digest)
                 if store.engine.scan(after, last, count=1, bytes_max=1, space=bucket.space | ELEMENTS):

@@ -40,7 +40,9 @@ cdef class TransactionReads(WriteTimestamps):
     cdef Record _element(self, Record key_record, int kind, bytes element, bint is_new=*)
     cdef UsedElements _elements_of(self, Record key_record)
     @cython.locals(record=Record, readable=bint)
-    cdef Record _load(self, bytes key, bytes name, bytes record_digest, Record key_record, int kind, bytes base)
+    cdef Record _open(
+        self, bytes key, bytes name, bytes record_digest, Record key_record, int kind, bytes in_engine
+    )
     cdef _list_unconfirmed(self, Record record)
     cdef _check_failed(self, target)
     @cython.locals(elements=UsedElements)

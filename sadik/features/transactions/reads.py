@@ -132,11 +132,12 @@ class TransactionReads(WriteTimestamps):
                 and self.store.ticket_last is self._first_ticket
                 and self._ahead.find(key)
             ):
-                name, key_digest, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
+                name, key_digest, in_engine = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
             else:
-                name, base = digest.address_name(self._bucket_name, key), None
+                name = digest.address_name(self._bucket_name, key)
                 key_digest = digest.name_digest(name, self._rule, self._hasher)
-            record = self._load(key, name, key_digest, key_record=None, kind=0, base=base)
+                in_engine = None
+            record = self._open(key, name, key_digest, key_record=None, kind=0, in_engine=in_engine)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._list_unconfirmed(record)
@@ -176,9 +177,8 @@ class TransactionReads(WriteTimestamps):
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
             element_digest = digest.element_digest(name, key_record.digest, self._hasher)
-            record = self._load(
-                key_record.key, name, element_digest, key_record, kind, b"" if is_new else None
-            )
+            in_engine = b"" if is_new else None
+            record = self._open(key_record.key, name, element_digest, key_record, kind, in_engine)
             self._elements[name] = record
             self._elements_of(key_record).add(record)
         return record
@@ -190,38 +190,39 @@ class TransactionReads(WriteTimestamps):
         elements: UsedElements = key_record.collection
         return elements
 
-    def _load(
+    def _open(
         self,
         key: bytes,
         name: bytes,
         record_digest: bytes,
         key_record: Record | None,
         kind: int,
-        base: bytes | None,
+        in_engine: bytes | None,
     ) -> Record:
-        """Open a record. ``base`` is its version set in the engine, if that is known."""
+        """Open a record. ``in_engine`` is its version set in the engine, if that is known."""
         readable = True
-        if base is None:
+        if in_engine is None:
             try:
-                base = self._get(record_digest) or b""
+                in_engine = self._get(record_digest) or b""
             except CorruptRecord:
-                base, readable = b"", False
+                in_engine, readable = b"", False
                 self.store.check_losses()
-        stored = base
+        initial = in_engine
         # The node switches to a new actor id when it meets an unreadable record.
         self.actor = self.store.actor
         if self.copies.sets and record_digest in self.copies.sets:
             # If the local record is unreadable, the other replicas' response counts, even an empty one.
-            stored, readable = versions.merge(base, self.copies.sets[record_digest]), True
+            initial = versions.merge(in_engine, self.copies.sets[record_digest])
+            readable = True
         if self._keeps_newest:
-            stored = versions.keep_newest(stored)
+            initial = versions.keep_newest(initial)
         record = Record(
             self._bucket_name,
             key,
             name,
             record_digest,
-            stored,
-            base,
+            initial,
+            in_engine,
             readable,
             self._flushed_at,
             self.now_ms,
@@ -230,7 +231,7 @@ class TransactionReads(WriteTimestamps):
         record.parent, record.element_kind, record.container = key_record, kind, self
         record.is_current = not self.needs_quorum or record_digest in self.copies.confirmed_records
         self._records.append(record)
-        self.size += len(stored)
+        self.size += len(initial)
         if self._prepare is not None:
             self._prepare(self, record)
             if record.is_foreign and not self._foreign_actor:

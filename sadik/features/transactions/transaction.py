@@ -19,7 +19,8 @@ Each job has a class, and each class extends the one above it, so that a run all
 
 A collection has one record for its key (``key_record``), and one per element, whose ``parent`` is the former.
 Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
-elements up to that timestamp. ``Record.collection`` is a ``UsedElements``.
+elements up to that timestamp. ``Record.collection`` is a ``UsedElements``. Its ``visible`` is the collection
+as commands see it, which is built on demand, so setting it to None is always safe.
 
 A ``Record`` has three version sets. ``in_engine`` is what the engine held, ``initial`` adds what other nodes
 have sent, and ``encoded`` adds the transaction's changes. A record is *foreign* if this node is not one of
@@ -66,6 +67,9 @@ class Transaction(TransactionReads):
         is_fragile: Any write to this node's data invalidates the run, because the run depends on records
             that it has not opened. Set by a write that ends a collection, and by WATCH. Never reset.
         changes_guards: The commit takes or releases guards. Set by ``set_guard``, and never reset.
+
+    Of its base classes' state, it uses the open records (``_records``, ``_keys``, ``_elements``), the changes
+    to revert (``_applied_to_cache``), and the node's state at the start (``_first_ticket``, ``_flushed_at``).
 
     The remaining attributes are kept here for ``commands/``, and have no effect on the transaction:
     ``is_one_commit_group`` (all keys of the bucket can change in one commit), ``is_guessed`` (a script was
@@ -139,7 +143,8 @@ class Transaction(TransactionReads):
             # This write's timestamp must be above all elements, so none may be stored before the commit.
             self.is_fragile = True
             elements = self._elements_of(record)
-            elements.visible, elements.is_ended = None, True
+            elements.visible = None
+            elements.is_ended = True
 
     def check_changes(self, savepoint: int) -> None:
         """Raise a ``SadikError`` if one of the changes since a savepoint cannot be stored."""
@@ -179,28 +184,31 @@ class Transaction(TransactionReads):
         remaining = []
         del self.log[savepoint:], self._undo_log[savepoint:]
         for record, earlier in reversed(undone):
-            if only is not None and (record if record.parent is None else record.parent) not in only:
+            key_record = record if record.parent is None else record.parent
+            if only is not None and key_record not in only:
                 remaining.append((record, earlier))
                 continue
             record.restore(earlier)
             if record.parent is not None:
-                elements = record.parent.collection
-                elements.note_change(record)
+                record.parent.collection.note_change(record)
             elif record.collection is not None:
-                elements = record.collection
-                elements.visible = None
-                # The elements stay ended only if an earlier change, which remains, has hidden them.
-                if elements.is_ended:
-                    first = typed.look(record.initial, record.flushed_at, record.now_ms)
-                    elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at
-                # The next read starts from the shared collection again. That still has the changes applied so
-                # far, which may include undone ones.
-                for element in elements.records:
-                    if element in self._applied_to_cache:
-                        elements.note_change(element)
+                self._reset_collection(record, record.collection)
         for record, earlier in reversed(remaining):
             self.log.append(record)
             self._undo_log.append(earlier)
+
+    def _reset_collection(self, key_record: Record, elements: UsedElements) -> None:
+        """Have the next read rebuild a collection, after a change of its key was undone."""
+        elements.visible = None
+        # The elements stay ended only if an earlier change, which remains, has hidden them.
+        if elements.is_ended:
+            initial = typed.look(key_record.initial, key_record.flushed_at, key_record.now_ms)
+            elements.is_ended = key_record.readable and key_record.view.cleared_at > initial.cleared_at
+        # That read starts from the shared collection again, which still has the changes applied so far. They
+        # may include undone ones.
+        for element in elements.records:
+            if element in self._applied_to_cache:
+                elements.note_change(element)
 
     def shorten_log(self, savepoint: int) -> None:
         """Free the large intermediate states in the undo log after a savepoint.
@@ -211,10 +219,10 @@ class Transaction(TransactionReads):
         oldest: dict[Record, bytes | None] = {}
         for at in range(savepoint, len(self.log)):
             earlier = self._undo_log[at]
-            first = oldest.setdefault(self.log[at], earlier)
+            at_savepoint = oldest.setdefault(self.log[at], earlier)
             # Tombstones stay, because ``on_commit`` looks for them.
             if earlier is not None and len(earlier) > _SMALL_BYTES and not versions.is_dead(earlier):
-                self._undo_log[at] = first
+                self._undo_log[at] = at_savepoint
 
     # Validation and commit.
 
@@ -280,9 +288,9 @@ class Transaction(TransactionReads):
                 return False
             if cached.collection.fingerprint != elements.seen_fingerprint:
                 return False
-        return elements.was_guarded is None or elements.was_guarded == (
-            key_record.digest in self._local.guards
-        )
+        if elements.was_guarded is None:
+            return True
+        return elements.was_guarded == (key_record.digest in self._local.guards)
 
     def changes(self) -> list[Record]:
         """The records to store."""
