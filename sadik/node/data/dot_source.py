@@ -8,14 +8,11 @@ This module is compiled (``dot_source.pxd``).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import versions
-
-if TYPE_CHECKING:
-    from sadik.node.data.records import Record
 
 STRONG_ACTOR: Final = 1
 """The actor ID in all strongly consistent buckets.
@@ -48,8 +45,8 @@ class DotSource:
         """Remove the expired fields from the index of the hash ``digest``, before a command reads it."""
         collection.expire(now_ms)
 
-    def is_unchanged(self, record: Record) -> bool:
-        """Return True if a *foreign* record, of which this node is no replica, would load the same set now.
+    def is_unchanged(self, record: Any) -> bool:
+        """Return True if a ``Record`` of which this node is no replica would load the same set now.
 
         Such a record is read from the hints, so a transaction cannot validate it against the engine. Only
         ``FallbackCoordinator``, which issues its dots, can tell.

@@ -5,13 +5,15 @@ to recognise a stale read, and restores to leave deleted data out. A missing ver
 it is older than a *cutoff*. Too low a cutoff takes a purged version for a missed one: a read fails as stale,
 or a restore resurrects deleted data. Too high a cutoff lets a stale read pass, or a restore omit live data.
 
-Each of these mechanisms contributes. ``proofs`` is the ``ProofRecord``, which members gossip:
+A *proof* (``node/purging``) shows that all members have all older writes. A *partial* one leaves out absent
+members, and purges only the records outside its *census*, the set that they may hold. These mechanisms
+contribute to a cutoff, where ``proofs`` is the ``ProofRecord``, which members gossip:
 
     mechanism       attribute                   covers        meaning
-    full proof      proofs.forgotten.stamp      the cluster   all members have all older writes (node/purging)
-    partial proof   proofs.purged_anywhere      the cluster   the same without some absent members. It purges
-                    proofs.purged_here          this node     only the records outside its *census*, the set
-                    census.purged_before        this node     that they may hold. The last: earlier censuses
+    full proof      proofs.forgotten.stamp      the cluster   the last one by which some member purges
+    any proof       proofs.purged_anywhere      the cluster   the same, but including the partial ones
+                    proofs.purged_here          this node     only the partial ones in which it took part
+                    census.purged_before        this node     ``purged_here`` when this census was taken
     horizon         proofs.horizon              the cluster   purged by age, or by a formerly single node
                     store.horizon               this node     may be purged by age now
     eviction        retentions, by bucket       this node     the last tombstone that a cache has removed

@@ -6,7 +6,7 @@ APPEND could beat a concurrent SET that it has missed, and the key would end as 
 happened. The result always lies above ``known``, at or above a lower limit, and at or below ``fresh``:
 
     write                             lower limit                      chosen by
-    blind, such as SET or HSET        shared by its transaction        ``timestamp_of_write``
+    blind, such as SET or HSET        shared by its command or EXEC    ``timestamp_of_write``
     update of a string or field       ``Backdating.earliest``          ``timestamp_of_write``
     dot of an increment               ``Backdating.earliest``          ``typed.increment``
     start of a series of increments   ``series_earliest`` (fence.py)   ``typed.increment``
