@@ -92,12 +92,19 @@ def answer_from_merged(
         key, key_at = _ABSENT, -1
         for i in pending.operations(run):
             digest = batch.digest(i)
-            if digest[:KEY_DIGEST_BYTES] not in halves or not _is_answered_read(batch, i):
+            if digest[:KEY_DIGEST_BYTES] not in halves:
+                continue
+            if not _is_answered_read(batch, i):
+                if batch.kinds[i] == columns.KEY:
+                    key, key_at = _ABSENT, -1
                 continue
             if batch.kinds[i] == columns.KEY:
                 key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).flushed_at, now_ms), i
             elif batch.kinds[i] != columns.CONTEXT_GET:
                 read = _Read(pending, i, key, key_at, now_ms)
+                if read.is_element and key_at < 0:
+                    # The command's KEY has missed its quorum. That fails the command, whatever this reads.
+                    continue
                 is_key_rewritten = read.is_element and batch.digest(key_at) in rewritten
                 if digest in rewritten or is_key_rewritten or not read.is_answerable():
                     read.leave_to_handler(rewritten)

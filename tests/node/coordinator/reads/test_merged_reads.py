@@ -258,3 +258,25 @@ def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
             assert (await cluster.get("n2", b"k", r=3)).value == b"1"
 
     run(scenario())
+
+
+@pytest.mark.parametrize("words", [(b"HGET", b"n"), (b"HINCRBY", b"n", b"1")])
+def test_a_command_fails_if_only_the_read_of_its_collections_key_misses_the_quorum(words) -> None:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            name, *rest = words
+            client, other = cluster.connect("n1"), cluster.connect("n2")
+            await client.call(b"HSET", key, b"n", b"1")
+            await cluster.wait_until(cluster.equal)
+            hear = cluster.deafen("n1")
+            await other.call(b"HSET", key, b"n", b"5")
+            hear()
+            await cluster.kill("n3")
+            cluster.engines["n2"].spoil(cluster.digest(key))
+            reply = await client.call(name, key, *rest)
+            assert reply.startswith(b"-UNAVAILABLE 1 of 2 replicas answered")
+            assert (b"may have been applied" in reply) == (name == b"HINCRBY")
+            assert not len(cluster.node("n1").batches)
+
+    run(scenario())
