@@ -34,7 +34,7 @@ from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import leave, leave_to_slow_path
+from sadik.node.coordinator.refusals import end, leave, leave_to_slow_path
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.dot_source import DotSource, draw_actor
 from sadik.node.data.items import Item
@@ -110,7 +110,16 @@ class FallbackCoordinator(DotSource):
         batch, ticket = pending.batch, 0
         previous_write = memoryview(batch.previous).cast("i")
         for i in range(batch.count):
-            if new_set := batch.set(i):
+            earlier_error = batch.errors.get(previous_write[i])
+            if not (new_set := batch.set(i)):
+                if earlier_error is not None:
+                    # This read has seen an earlier write of the batch that could not be stored.
+                    batch.status[i] = columns.AGAIN
+            elif earlier_error is not None:
+                # This write was computed on top of the rejected one. A counter's total, for example, would
+                # bring the rejected increment back.
+                end(batch, i, earlier_error)
+            else:
                 bucket = pending.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
@@ -121,12 +130,7 @@ class FallbackCoordinator(DotSource):
                     )
                 except (StorageError, LimitReached) as error:
                     # A version set that this node could not store must not be sent to other nodes.
-                    batch.routing[i] = columns.END
-                    batch.status[i] = columns.FAILED
-                    batch.errors[i] = drop_traceback(error)
-            elif previous_write[i] in batch.errors:
-                # This read has seen an earlier write of the batch that could not be stored.
-                batch.status[i] = columns.AGAIN
+                    end(batch, i, drop_traceback(error))
         return ticket
 
     def adopt(self, record: Record) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from array import array
 from itertools import combinations
+from typing import Any
 
 import pytest
 
@@ -226,5 +227,31 @@ def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
             assert (await client.call(b"HSET", b"h", b"new", b"1")).startswith(b":")
             assert await client.call(b"HKEYS", b"h") == b"*1\r\n" + bulk(b"new")
             assert nodes.node(first).engine.get(record.digest) is None
+
+    run(scenario())
+
+
+def test_an_increment_that_is_refused_does_not_return_in_the_next_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    add_sets, errors = HintStore.add_sets, [StorageFull("no room; nothing was done")]
+
+    def refuse_once(self: HintStore, *arguments: Any) -> int:
+        if errors:
+            raise errors.pop()
+        return add_sets(self, *arguments)
+
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, _, _ = await one_copy(cluster)
+            await cluster.pass_s(5)
+            client = cluster.connect("n1")
+            assert await client.call(b"INCR", aside) == b":1\r\n"
+            monkeypatch.setattr(HintStore, "add_sets", refuse_once)
+            client.send(command(b"INCRBY", aside, b"10") + command(b"INCRBY", aside, b"100"))
+            first, second = (await client.wait(3))[1:]
+            total = 1 + (0 if first.startswith(b"-") else 10) + (0 if second.startswith(b"-") else 100)
+            assert not errors
+            assert await client.call(b"GET", aside) == bulk(b"%d" % total)
 
     run(scenario())
