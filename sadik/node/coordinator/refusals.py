@@ -122,11 +122,18 @@ def leave_to_slow_path(batch: columns.Batch, first: int) -> None:
     count = batch.count - first
     batch.routing[first:] = bytes((columns.END,)) * count
     batch.status[first:] = bytes((columns.AGAIN,)) * count
+    _unlink_ended_writes(batch, stop=first)
+
+
+def _unlink_ended_writes(batch: columns.Batch, stop: int) -> None:
+    """Make ``Batch.latest`` point to writes that stay in the batch, for the operations before ``stop``.
+
+    Otherwise ``reads/merged_reads.py`` would look at a write that never ran, and let a read see the writes
+    that follow it.
+    """
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
-    for index in range(first):
-        # ``Batch.latest`` must point to a write that stays in the batch. Otherwise ``reads/merged_reads.py``
-        # would look at a write that never ran, and let a read see the writes that follow it.
-        while latest[index] >= first:
+    for index in range(stop):
+        while latest[index] >= 0 and batch.routing[latest[index]] == columns.END:
             latest[index] = previous_write[latest[index]]
 
 
@@ -150,11 +157,7 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
             for index in range(first, stop):
                 if is_whole or is_cold[index]:
                     leave(batch, index)
-    previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
-    for index in range(batch.count):
-        # ``Batch.latest`` must point to a write that stays in the batch.
-        while latest[index] >= 0 and batch.routing[latest[index]] == columns.END:
-            latest[index] = previous_write[latest[index]]
+    _unlink_ended_writes(batch, stop=batch.count)
     return b"".join(
         [bytes(len(digest)) if skips else digest for digest, skips in zip(digests, is_cold, strict=True)]
     )
@@ -173,6 +176,8 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
         if has_resolver and not all(kind & columns.CONTEXTS for kind in batch.kinds[span.first : span.stop]):
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
+            # The bucket may have another span in this batch, which stays.
+            _unlink_ended_writes(batch, stop=span.first)
         must_wait = span.bucket.is_paused if is_from_clients else span.bucket.is_sealed
         if must_wait:
             leave_to_slow_path(batch, span.first)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
-from sadik.node.coordinator.refusals import set_refusal_errors
+from sadik.kernels import digest
+from sadik.node.coordinator.refusals import leave_slow_path_buckets, set_refusal_errors
+from sadik.node.coordinator.writes import encode_put
 from tests.node.cluster import GET, SET, Cluster, run
 from tests.node.store import flight_of
 
@@ -98,3 +102,17 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
             assert isinstance(batch.errors[0], error)
 
     run(scenario())
+
+
+def test_the_last_write_of_a_record_is_not_one_that_is_left_for_a_resolver() -> None:
+    """A bucket has two spans if a client of another bucket sends in between."""
+    batch, name = columns.Batch(), digest.address_name(b"0", b"k")
+    for kind in (columns.CONTEXT_GET, columns.CONTEXT_PUT, SET):
+        batch.append(kind, name, b"" if kind == columns.CONTEXT_GET else encode_put(b"", b"v"))
+    batch.digests[: 16 * batch.count] = digest.digest(name) * batch.count
+    batch.link()
+    bucket = SimpleNamespace(properties=SimpleNamespace(resolver="some"), is_paused=False)
+    batch.spans = [SimpleNamespace(first=first, stop=stop, bucket=bucket) for first, stop in ((0, 2), (2, 3))]
+    leave_slow_path_buckets(batch, True)
+    assert list(batch.routing) == [columns.HERE, columns.HERE, columns.END]
+    assert memoryview(batch.latest).cast("i")[0] == 1
