@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from sadik.comms.messages import Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
-from sadik.errors import InvalidRequest, SadikError
+from sadik.errors import InvalidRequest, ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts
@@ -46,6 +46,14 @@ class Written(Packed, frozen=True):
     """The reply to WRITE: the result of ``Contexts.write``."""
 
     context: bytes | None
+
+
+def _outcome_of(reply: bytes, node: NodeId) -> bytes | Unavailable:
+    """Return the context in a reply to WRITE, or an error if the reply is malformed."""
+    try:
+        return decoded(reply, Written).context or b""
+    except ProtocolError as error:
+        return Unavailable(f"node {node}: {error}; may have been applied", maybe_applied=True)
 
 
 class OlderNodes:
@@ -94,7 +102,7 @@ class OlderNodes:
         )
 
         def on_reply(reply: bytes | Exception) -> None:
-            done(reply if isinstance(reply, Exception) else decoded(reply, Written).context or b"")
+            done(reply if isinstance(reply, Exception) else _outcome_of(reply, replica))
 
         try:
             self._peers.ask(replica, Kind.WRITE, encode(write), left_ms, on_reply, round_trips=0)

@@ -202,3 +202,18 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again():
         batcher_of(node)._batches = Overlay(node.batches, updates=updates)
         reads = await asyncio.wait_for(asyncio.gather(*(node.get(key, r=1) for key in keys)), 5)
         assert ([read.values for read in reads], counts) == ([[key] for key in keys], [3, 1])
+
+
+@in_virtual_time
+async def test_a_put_ends_if_the_reply_of_an_older_node_is_malformed():
+    async with core_cluster(4) as cluster:
+        entry = cluster.node(cluster.preference(b"k")[-1])
+        entry.batches.may_forward_contexts = lambda: False
+
+        def ask(node, kind, payload, timeout_ms, done, round_trips):
+            asyncio.get_running_loop().call_soon(done, b"garbage")
+
+        batcher_of(entry)._older._peers = Overlay(entry.peers, ask=ask)
+        with pytest.raises(Unavailable, match="may have been applied") as raised:
+            await asyncio.wait_for(entry.put(b"k", b"v"), 10)
+        assert raised.value.maybe_applied
