@@ -38,9 +38,9 @@ cdef class QuorumTracker:
     @cython.locals(
         position=Py_ssize_t, share_kind=int, last_kind=int, replaced=int, index=bytes, last_index=bytes,
         has_spares=bint, is_for_strong_bucket=bint,
-        now_ns=int64_t, peers=Peers
+        peers=Peers
     )
-    cdef _send_shares(self, PendingBatch pending, nodes, list shares, ticket)
+    cdef _send_shares(self, PendingBatch pending, nodes, list shares, ticket, int64_t sent_ns)
     cdef _send_message(self, PendingBatch pending, request, node, int share_kind, payload)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _pop_request(self, node, number)

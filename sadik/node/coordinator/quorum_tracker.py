@@ -243,7 +243,7 @@ class QuorumTracker:
         # If the local write still awaits its fsync, it does not count yet, and becomes a DISK share.
         shares = pending.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
-            self._send_shares(pending, self._nodes, shares, ticket)
+            self._send_shares(pending, self._nodes, shares, ticket, pending.started_ns)
         if runs := pending.tally.take():
             self._answer(pending, runs)
         if not self._keep_waiting(pending):
@@ -261,14 +261,15 @@ class QuorumTracker:
             self._due_ns = pending.deadline_ns
 
     def _send_shares(
-        self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share], ticket: int
+        self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share], ticket: int, sent_ns: int
     ) -> None:
         """Send each share as one message, and register it as an outstanding request.
 
         Args:
             nodes: Maps the node numbers in ``shares`` to nodes.
+            sent_ns: The time from which the latencies of the replies are measured.
         """
-        peers, now_ns = self._peers, pending.started_ns
+        peers = self._peers
         last_kind, last_index, payload = -1, b"", b""
         relayed: dict[int, list[Relayed]] | None = None
         has_spares = False
@@ -299,7 +300,7 @@ class QuorumTracker:
             pending.outstanding += 1
             if share_kind == _DISK:
                 self.requests[request] = ReplicaRequest(
-                    pending, share_kind, self._node, None, quorum_mask, index, now_ns
+                    pending, share_kind, self._node, None, quorum_mask, index, sent_ns
                 )
                 sync = self._hint_sync if pending.is_fallback else self._sync
                 sync.wait(ticket, partial(self._on_disk, request))
@@ -314,7 +315,7 @@ class QuorumTracker:
                 )
                 last_kind, last_index = share_kind, index
             self.requests[request] = ReplicaRequest(
-                pending, share_kind, node, owner, quorum_mask, index, now_ns
+                pending, share_kind, node, owner, quorum_mask, index, sent_ns
             )
             if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
@@ -387,7 +388,7 @@ class QuorumTracker:
         self._instruments.remote_reads.value += sum(len(index) // 4 for *_, index in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
         pending.outstanding += 1
-        self._send_shares(pending, deferred.nodes, deferred.shares, 0)
+        self._send_shares(pending, deferred.nodes, deferred.shares, 0, monotonic_ns(self._clock))
         pending.outstanding -= 1
         return pending.outstanding > 0
 

@@ -13,14 +13,14 @@ is *decided* once it has its quorum or has failed. The *slow path* is the comman
 status AGAIN returns an operation.
 
 Invariant: a request is removed from ``QuorumTracker.requests`` before it is counted, so a late reply is
-ignored. Counting runs callbacks, which may add and remove requests, so the loops work on a copy. Each request
-counts once in its batch's ``outstanding``, which ``QuorumTracker.settle`` or ``fail_forward`` takes back. The
-batch is released at 0 (``PendingBatch``).
+ignored. Counting runs callbacks, which may add and remove requests, so the loops use ``_still_outstanding``.
+Each request counts once in its batch's ``outstanding``, which ``QuorumTracker.settle`` or ``fail_forward``
+takes back. The batch is released at 0 (``PendingBatch``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
@@ -60,12 +60,14 @@ class UnansweredRequests:
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
         """Abandon the requests sent to, or relayed by, a disconnected node. They may have arrived."""
-        for number, request in list(self._requests.items()):
+        for number, request in self._still_outstanding(self._requests):
             if node in (request.node, request.relay) and request.kind != quorum.DISK:
                 if request.kind == quorum.FORWARD:
                     # This must come first, because abandoning the request fails whatever is still undecided.
                     self.hedge_forwarded_reads(request)
-                self._abandon(number, f"its link broke: {reason}")
+                # The hedge has run callbacks, too.
+                if number in self._requests:
+                    self._abandon(number, f"its link broke: {reason}")
 
     def _on_relay_failed(self, replies: Replies) -> None:
         """Abandon the requests that a relay could not forward (``relays.py``)."""
@@ -75,13 +77,13 @@ class UnansweredRequests:
 
     def abandon_unsent(self, numbers: list[int]) -> None:
         """Abandon requests that could not be queued on their link."""
-        for number in numbers:
+        for number, _ in self._still_outstanding(numbers):
             self._abandon(number, "its queue is full, or its link is down", sent=False)
 
     def abandon_overdue(self, now_ns: int) -> None:
         """Abandon the requests of the batches that have reached their deadline."""
-        for number, request in list(self._requests.items()):
-            if request.pending.deadline_ns <= now_ns and number in self._requests:
+        for number, request in self._still_outstanding(self._requests):
+            if request.pending.deadline_ns <= now_ns:
                 self._abandon(number, "it did not answer in time")
 
     def abandon_unneeded(self, nodes: Collection[NodeId], before_ns: int) -> None:
@@ -90,13 +92,19 @@ class UnansweredRequests:
         Otherwise these requests would pile up until the link closes, and then all become hints in one turn.
         """
         # ``requests`` is in the order of sending, so the old ones come first.
-        old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._requests.items())
-        for number, request in list(old):
+        old = takewhile(lambda number: self._requests[number].sent_ns < before_ns, self._requests)
+        for number, request in self._still_outstanding(old):
             # ``Tally.waiting`` counts only the operations that this node coordinates, so a client may still
             # be waiting for a forwarded one.
             is_needless = request.kind != quorum.FORWARD and not request.pending.tally.waiting
-            if is_needless and request.node in nodes and number in self._requests:
+            if is_needless and request.node in nodes:
                 self._abandon(number, "it did not answer in time")
+
+    def _still_outstanding(self, numbers: Iterable[int]) -> Iterator[tuple[int, ReplicaRequest]]:
+        """Yield some requests with their numbers, except those that a callback has removed meanwhile."""
+        for number in list(numbers):
+            if (request := self._requests.get(number)) is not None:
+                yield number, request
 
     def _abandon(self, number: int, reason: str, *, sent: bool = True) -> None:
         request = self._requests.pop(number)

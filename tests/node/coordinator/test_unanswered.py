@@ -12,7 +12,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.data.batch_store import NO_MEMORY
-from tests.node.coordinator.scripted_peers import THREE_SITES, Scripted, batch_of, key_elsewhere
+from sadik.node.quorums.options import RequestOptions
+from tests.node.coordinator.scripted_peers import LAYOUT, THREE_SITES, Scripted, batch_of, key_elsewhere
 from tests.node.store import GET, SET
 
 
@@ -179,3 +180,32 @@ def test_a_missed_quorum_names_its_site():
     node.answer_all()
     node.tick(60_000)
     assert str(request.replies[0].error).startswith("0 of 1 replicas in site z2 answered; may have")
+
+
+@pytest.mark.parametrize("is_unsent", [False, True])
+def test_a_callback_may_abandon_the_other_requests_of_a_broken_link(is_unsent):
+    node = Scripted(n=5)
+    answered, lost = [], LAYOUT.names[1]
+
+    def done(batch, runs):
+        answered.append(runs)
+        node.batches.on_link_down(lost, "reset")
+
+    for key in (1, 2):
+        node.batches.submit(batch_of([(SET, key)]), [1], done, RequestOptions(w=5))
+    quorums = node.batches.quorums
+    if is_unsent:
+        quorums.unanswered.abandon_unsent([number for to, _, number, _ in node.peers.sent if to == lost])
+    else:
+        node.batches.on_link_down(lost, "reset")
+    node.answer_all()
+    assert (answered, len(node.batches)) == ([[0], [0]], 0)
+
+
+def test_the_latency_of_a_hedged_read_excludes_the_hedge_delay():
+    node = three_sites()
+    node.submit([(GET, 1)], r=2)
+    node.tick(FIRST_NS // 1_000_000)
+    sent_ns = [request.sent_ns for request in node.batches.quorums.requests.values()]
+    assert node.instruments.remote_reads.value
+    assert (sent_ns[0], sent_ns[-1]) == (node.batches.now_ns() - FIRST_NS, node.batches.now_ns())
