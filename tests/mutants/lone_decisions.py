@@ -53,6 +53,7 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
     """A node that resumes runs the commands of clients that have retried elsewhere."""
     with (
         replaced(ResumeGuard, "is_timeout", lambda *_: False),
+        replaced(ResumeGuard, "_detect_pause", lambda self: None),
         replaced(ResumeGuard, "probe", lambda self: None),
     ):
         yield
