@@ -34,8 +34,9 @@ cdef class CacheEntry:
 
 @cython.final
 cdef class CollectionLoad:
-    cdef CollectionIndex collection
-    cdef bytes digest, after, last
+    cdef readonly CollectionIndex collection
+    cdef readonly bytes digest
+    cdef bytes after, last
     cdef bint is_intact
 
 
