@@ -60,7 +60,7 @@ def reads_need_no_round() -> Iterator[None]:
     confirm = Term.confirm
 
     def unasked(self: Any, done: Any, *rest: Any) -> None:
-        if self.is_open and not self._entries and self._confirmed >= self._round:
+        if self.is_open and not self._entries and self._confirmed_round >= self._sent_round:
             done(None)
         else:
             confirm(self, done, *rest)

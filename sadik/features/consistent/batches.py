@@ -41,7 +41,10 @@ from sadik.node.quorums.options import ANY_ORDER
 from sadik.storage.engine import ReadBatch
 
 Answer = Callable[[PendingBatch, bytes, bytes], None]
-"""A callback that takes a pending batch, the indexes of some operations, and their encoded results."""
+"""A callback that takes a pending batch, the indexes of some operations, and their encoded results.
+
+It lowers ``pending.outstanding`` by one, like the reply of another node.
+"""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
 _TTL_COMMANDS: Final = frozenset(resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
@@ -162,6 +165,7 @@ class StrongBatches:
         if cached is None or cached.routes is not routes or cached.view is not view:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
+            # A ``Term`` and None (no leader) both map to ``here``, where ``run`` tells them apart.
             leaders = array("H", map(numbers.get, routes, repeat(here)))
             # The table has one replica per partition. This node gets the number -1, so the kernel forwards
             # every operation, and never applies one as in an eventually consistent bucket.
@@ -257,7 +261,7 @@ class StrongBatches:
         if stored.taken < sub_batch.count:
             refusals.leave_to_slow_path(sub_batch, stored.taken)
         timestamp = term.timestamp_above(0)
-        # The kernel calls this for gets with a context. ``_divert_ordered_writes`` has removed the puts.
+        # The kernel calls this for gets with a context. Without a writer (None), it runs no put.
         gets = partial(store.run_context, None, sub_batch, now_ms)
         timestamp = replica.apply(
             sub_batch,

@@ -5,8 +5,23 @@ A role is a ``Term`` (leader), a ``Following`` (follower), an ``Election`` (cand
 A *cursor* is a mutable position that the partitions of one term share (``hard_state.py``). A term that
 *retires* takes no new requests, and closes once those in flight are confirmed. Closing it at once fails them.
 
+Messages travel in *sessions*, each a conversation with one node (``sessions.py``). These begin one:
+
+message   in Raft                        handled by
+Poll      PreVote or RequestVote         ``_answer_poll``. With a ballot, it asks for a promise
+Join      a leader's first heartbeat     ``_follow``. A leader *invites* each follower with it
+Compare   like pulling a snapshot        ``_send_differences``, for a candidate whose copy is behind
+NoLeader                                 ``on_new_session``: avoid routing requests via the sender
+
+A partition has *opened* once any term has had a majority in it. All members store that bit forever. Without
+it, a partition whose replicas were all wiped would look new, and start empty without a report of the loss
+(``opened_partitions.py``). ``Term.is_open`` is different: that term can run requests now.
+
 The choice of leader only balances the load, and correctness does not depend on it. A leader hands a partition
 over to the preferred replica once that replica has all records.
+
+All role changes go through ``_set_role``, which updates the election timers and the routes.
+End a term or a following with ``_release``, ``Term.close`` or ``Following.leave``, never with ``_set_role``.
 
 Ending a role calls back synchronously: ``Term.close`` calls ``on_closed``, and ``Following.leave`` calls
 ``_on_left``. Both vacate all partitions of the role, so loops over ``roles``, ``terms`` or ``_followings``
@@ -122,11 +137,12 @@ class StrongBucket:
         self._on_routes_changed = on_routes_changed
         self._on_vacancy = on_vacancy
         self._counts = counts
+        # These three keep ``self``, and use the public members that their host protocols list.
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
         self._opened = OpenedPartitions(self)
+        self._routes = PartitionRoutes(self)
         self._followings: list[Following] = []
         self._is_layout_settled = False
-        self._routes = PartitionRoutes(self)
         self._routes_were_read = False
         # The time of the next maintenance. It is NEVER_NS once none is left, until ``on_change`` restarts it.
         self._maintenance_ns = 0
@@ -263,6 +279,7 @@ class StrongBucket:
             elif isinstance(role, Following):
                 role.leave(reason, is_outbid=is_outbid)
             elif role is not None:
+                # An election continues in its other partitions. It checks ``roles`` after each ``await``.
                 self._set_role([partition], None)
 
     def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
@@ -274,7 +291,7 @@ class StrongBucket:
         self.add_term(Term(self, bases, position, assigned, is_salvaged=is_salvaged))
 
     def add_term(self, term: Term) -> None:
-        """Begin a term. Raises ``StorageError``, and has closed the term then."""
+        """Begin a term. If that raises ``StorageError``, the term is closed."""
         self.terms.append(term)
         self._set_role(term.partitions, term)
         try:
@@ -286,7 +303,7 @@ class StrongBucket:
     def on_first_majority(self, term: Term) -> None:
         """Record that a term's partitions have opened: a majority has stored its first position."""
         if self.hard_state.note_opened(self.hard_state.bits_of(term.partitions)):
-            self.save()
+            self.try_save()
             self._opened.broadcast()
             self.on_change()
 
@@ -326,29 +343,31 @@ class StrongBucket:
         if self.hard_state.conditions[partition] > UNVERIFIED and not leads_salvaged_term:
             self.hard_state.downgrade([partition], UNVERIFIED)
             if isinstance(role, Term):
+                # Its requests in flight have read no damaged record, so they may still be confirmed.
                 role.retire()
             else:
                 self._release([partition], "a record cannot be read")
-            self.save()
+            self.try_save()
 
     def renew_incarnation(self) -> None:
         """Give up all roles and become a new voter, because the disk may have lost data."""
         self._release(range(len(self.roles)), "the disk has lost data")
         self.hard_state.renew_incarnation()
-        self.save()
+        self.try_save()
 
-    def save(self) -> None:
+    def try_save(self) -> None:
         """Persist the hard state, and only log a failure."""
         try:
             self.hard_state.save()
         except StorageError as error:
-            # This is safe: no other node learns of the state before a later write has persisted it.
+            # This is safe: a poll reply, a new term and a follower's acknowledgement each call
+            # ``hard_state.save`` first, and fail with it. So no other node relies on unsaved state.
             log.warning("cannot persist the election state of a strongly consistent bucket: %s", error)
 
     # Requests from other nodes.
 
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
-        """This replica's state of some partitions."""
+        """Return this replica's state of some partitions. ``voting.Copy`` describes the fields."""
         hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
         leaders = {role: self.leader_in_role(role) for role in {roles[partition] for partition in partitions}}
         positions = {cursor: cursor.position for cursor in {cursors[partition] for partition in partitions}}
@@ -409,7 +428,7 @@ class StrongBucket:
             self.on_change()
         self.hard_state.save()
         answer = PollReply(self.copies_of(message.partitions), self.hard_state.opened_bitmap)
-        self.hard_state.when_durable(partial(_send, session, answer))
+        self.hard_state.when_durable(partial(session.send, answer))
 
     def _follow(self, session: ReplicaSession, join: Join) -> None:
         """Accept a leader's ``Join``, unless this replica has promised a higher ballot."""
@@ -419,6 +438,7 @@ class StrongBucket:
             session.end("this replica has promised a higher ballot", is_outbid=True)
             return
         self._promise(partitions, ballot)
+        # ``_promise`` has ended the roles under lower ballots. This ends a following under the same one.
         self._release(partitions, "the leader has invited this replica again")
         following = Following(self.hard_state, session, join, self._on_left)
         self._followings.append(following)
@@ -510,7 +530,7 @@ class StrongBucket:
         work.add_done_callback(self._tasks.discard)
 
     def _elect(self, now_ns: int) -> None:
-        """Hold an election for the partitions in which it is this node's turn."""
+        """Hold an election for the partitions whose election timers have fired."""
         conversion = self.hard_state.bucket.conversion
         # While only this node may know that the bucket has become strongly consistent, the other replicas
         # would reject its polls. The conversion's next phase calls ``on_view``, which ends the suspension.
@@ -527,7 +547,7 @@ class StrongBucket:
 
     async def _run_election(self, election: Election) -> None:
         """Run an election, and back off in the partitions that it has not won."""
-        is_early = self._schedule.is_early(self.clock.monotonic_ns())
+        has_leader_just_left = self._schedule.has_leader_just_left(self.clock.monotonic_ns())
         try:
             await election.run()
         except SadikError as error:
@@ -537,8 +557,8 @@ class StrongBucket:
             not_won = [partition for partition in election.partitions if self.roles[partition] is election]
             if not_won:
                 self._set_role(not_won, None)
-            if is_early and election.saw_leader:
-                # That leader will probably be gone by the next tick, so do not count this as a failure.
+            if has_leader_just_left and election.saw_leader:
+                # Another replica has probably not yet seen that leader leave. Retry without a back-off.
                 not_won = []
             if not_won:
                 self._schedule.on_failed(not_won, self.clock.monotonic_ns())
@@ -554,7 +574,3 @@ class StrongBucket:
             self._cleanup = asyncio.get_running_loop().create_task(remove_copies(self, partitions))
             self._spawn(self._cleanup)
         return bool(partitions)
-
-
-def _send(session: ReplicaSession, message: Message) -> None:
-    session.send(message)

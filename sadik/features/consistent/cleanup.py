@@ -61,6 +61,7 @@ async def remove_copies(bucket: BucketHost, partitions: list[int]) -> None:
             # copy.
             hard_state.downgrade([partition], voting.INCOMPLETE)
             try:
+                # Without a batch or cursors, this step only removes the records.
                 hard_state.adopt(batch=None, removed=[entry.digest for entry in page], cursors={})
             except StorageError:
                 # The store has recorded its write error, and the next maintenance tries again.
@@ -70,4 +71,4 @@ async def remove_copies(bucket: BucketHost, partitions: list[int]) -> None:
                 break
             await asyncio.sleep(0)
         await asyncio.sleep(0)
-    bucket.save()
+    bucket.try_save()

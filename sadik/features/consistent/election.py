@@ -1,4 +1,4 @@
-"""Leader election for a set of partitions. ``bucket.py`` starts it when this replica's turn comes.
+"""Leader election for a set of partitions. ``bucket.py`` starts it when its election timer fires.
 
 ``voting.py`` describes the protocol, and defines ballots, positions and copies. ``Voters`` is one set of
 voters, or the old and the new set during a membership change (Raft's joint consensus).
@@ -67,7 +67,7 @@ class BucketHost(Protocol):
 
     def is_up(self, node: NodeId) -> bool: ...
 
-    def save(self) -> None: ...
+    def try_save(self) -> None: ...
 
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]: ...
 
@@ -168,7 +168,8 @@ class Election:
         ballot = self.ballot = Ballot(highest.number + 1, self._me, self._bucket.run)
         self._hard_state.promise(electable, ballot)
         self._hard_state.save()
-        # Persist this node's own promise first, so that any node that polls all members sees this ballot.
+        # Store this node's own promise first, so that any node that polls all members sees this ballot.
+        # Like each step, it waits for an fsync only if the sync mode requires one.
         await self._hard_state.durable()
         # Collect the states afresh. Until a replica has promised, an old leader can still add writes to it.
         promised = self._own_copies(self._still_contested(electable))
@@ -293,7 +294,7 @@ class Election:
 
         A short transfer ends with one set of terms. After ``PAGES_BEFORE_SPLIT`` pages, the finished
         partitions no longer wait for the others. They get their terms whenever a transfer ends, and also
-        after page 8, 16, 32 and so on. These intervals double, so that a long transfer creates few terms.
+        each time the number of pages has doubled, so that a long transfer creates few terms.
         """
         transfers = self._transfers_for(choices)
         pages = 0
@@ -306,7 +307,7 @@ class Election:
             if pages == next_split_at:
                 next_split_at *= 2
                 # Give each partition that is being copied a transfer of its own, so that a large one does not
-                # hold up those behind it.
+                # hold up those behind it. ``split`` keeps the first partition, and returns all others.
                 transfers += [other._replace(receiver=other.receiver.split()) for other in transfers]
                 self._begin_terms(choices, transfers)
             elif pages > PAGES_BEFORE_SPLIT and not transfer.receiver.uncopied:
@@ -427,7 +428,10 @@ class Election:
 
 
 def announce_no_leader(bucket: BucketHost, partitions: Collection[int]) -> bool:
-    """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none."""
+    """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none.
+
+    They then forward their requests to another replica, which may reach a leader.
+    """
     if not partitions:
         return False
     has_sent = False

@@ -20,22 +20,25 @@ NEVER_NS: Final = 1 << 63
 RANK_NS: Final = 300_000_000
 """A replica waits this long for each better-ranked replica."""
 _RETRY_NS: Final = 250_000_000
-"""The minimum time between two elections of a replica. Up to twice as much is added as jitter."""
+"""The delay after ``on_failed``, and the first back-off. The delay gets up to twice as much as jitter."""
 _BACKOFF_MAX_NS: Final = 4_000_000_000
 """The longest back-off after consecutive failed elections."""
 _YIELD_NS: Final = 1_000_000_000
 """A replica holds no election for this long after it has answered another candidate."""
-_EARLY_NS: Final = 50_000_000
-"""An election that starts this soon after the leader has left may be retried without a back-off.
-
-Another replica may still report that leader. Only the start time counts, so the replies may take any time.
-"""
+_JUST_LEFT_NS: Final = 50_000_000
+"""``has_leader_just_left`` is true for this long."""
 _CUT_OFF: Final = -1
 """The rank of a replica that has no links to a majority."""
 
 
 class ElectionHost(Protocol):
-    """The part of ``StrongBucket`` that ``ElectionSchedule`` uses."""
+    """The part of ``StrongBucket`` that ``ElectionSchedule`` uses.
+
+    Attributes:
+        assigned: By partition, the replicas in the layout, with the preferred leader first. They are empty
+            before the first view.
+        degraded: The nodes that should not lead, because they are slow or unhealthy.
+    """
 
     me: NodeId
     hard_state: HardState
@@ -43,7 +46,8 @@ class ElectionHost(Protocol):
     assigned: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
 
-    def is_up(self, node: NodeId) -> bool: ...
+    def is_up(self, node: NodeId) -> bool:
+        """Return True if there is a link to a node, and always for ``me``."""
 
 
 class _Classified(NamedTuple):
@@ -63,12 +67,26 @@ class _Classified(NamedTuple):
 class ElectionSchedule:
     """Decides when this node holds an election in each partition of one bucket.
 
+    Only *vacant* partitions, in which this node has no role, have a timer. ``bucket.py`` calls:
+
+    event                          calls, in this order
+    a role ends                    on_vacant
+    it promises another's ballot   on_vacant if that ends a role, yield_to_candidate
+    an election is due             take_due, on_role
+    its election has failed        on_vacant, on_failed
+    it leads or follows            on_role
+    a new view                     on_layout if the replicas have changed, restart, on_cluster_change
+
+    The order matters, because ``on_vacant``, ``yield_to_candidate`` and ``on_failed`` each overwrite the
+    start of a partition's delay. Called last, ``on_vacant`` would erase the yield or the jitter.
+
     Attributes:
-        leaderless: The vacant or contested partitions in which this replica has failed to find a leader, or
-            reaches no majority. The back-off applies to them, and non-replicas are told to avoid this node.
-        check_ns: ``take_due`` need not be called before this time, which may be ``NEVER_NS``. Each event that
-            can make an election due earlier must reset it to 0, or an idle bucket would stay without a
-            leader. These are ``on_vacant`` and ``on_cluster_change``.
+        leaderless: The partitions in which this replica's election has failed, or it reaches no majority.
+            They stay in the set during further elections, until this node leads or follows. The back-off
+            applies to them, and non-replicas are told to avoid this node.
+        check_ns: ``take_due`` need not be called before this time, which may be ``NEVER_NS``. Each method
+            that can make an election due earlier must reset it to 0, or an idle bucket would stay without a
+            leader. Those that only postpone one need not.
     """
 
     def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
@@ -81,7 +99,9 @@ class ElectionSchedule:
         # A rank's delay starts at ``_since_ns`` or at the partition's own time, whichever is later.
         self._since_ns = now_ns
         self._delay_start_ns = [0] * len(bucket.hard_state.cursors)
-        self._failures = self._backoff_until_ns = self._early_until_ns = 0
+        # One back-off serves all leaderless partitions. ``_failures`` is its exponent.
+        self._failures = self._backoff_until_ns = 0
+        self._just_left_until_ns = 0
         # An election is due, but the node is at its limit of concurrent elections. ``check_ns`` stays in the
         # past meanwhile, so each tick tries again.
         self._is_queued = False
@@ -101,6 +121,7 @@ class ElectionSchedule:
     def on_layout(self, vacant: Iterable[int]) -> None:
         """Track all partitions without a role again, because this node may have become their replica."""
         self._vacant = set(vacant)
+        self.check_ns = 0
 
     def on_vacant(self, partitions: Collection[int], now_ns: int) -> None:
         """Start the rank delay of partitions in which this node has given up its role."""
@@ -115,11 +136,15 @@ class ElectionSchedule:
             self.leaderless.difference_update(partitions)
 
     def on_leader_left(self, now_ns: int) -> None:
-        self._early_until_ns = now_ns + _EARLY_NS
+        self._just_left_until_ns = now_ns + _JUST_LEFT_NS
 
-    def is_early(self, now_ns: int) -> bool:
-        """Return True if a leader has only just left, so that other replicas may still report it."""
-        return now_ns < self._early_until_ns
+    def has_leader_just_left(self, now_ns: int) -> bool:
+        """Return True if this node has only just lost a leader, so that other replicas may still report it.
+
+        This delays nothing. If an election that starts now fails on such a report, the caller skips
+        ``on_failed``, so that the next tick retries it without a back-off.
+        """
+        return now_ns < self._just_left_until_ns
 
     def _start_delay(self, partitions: Iterable[int], at_ns: int) -> None:
         for partition in partitions:
@@ -141,6 +166,9 @@ class ElectionSchedule:
         self, now_ns: int, may_elect: Callable[[], bool], on_cut_off: Callable[[list[int]], object]
     ) -> list[int]:
         """Return the partitions for which the caller must start an election now, and advance ``check_ns``.
+
+        The caller must pass them to ``on_role`` at once. ``check_ns`` leaves them out, so only the
+        ``on_vacant`` after their election has them checked again.
 
         Args:
             may_elect: Returns whether the node is below its limit of concurrent elections.
@@ -194,7 +222,7 @@ class ElectionSchedule:
         return _Classified(due_now, cut_off, next_ns)
 
     def _rank(self, partition: int) -> int | None:
-        """The number of replicas whose turn comes before this node's; None if this node is no replica."""
+        """Return the number of live replicas that go first, or ``_CUT_OFF``; None for a non-replica."""
         bucket = self._bucket
         assigned = bucket.assigned[partition]
         voter_sets = bucket.hard_state.cursors[partition].voters

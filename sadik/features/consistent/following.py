@@ -1,4 +1,4 @@
-"""The follower's side of a term. ``term.py`` is the leader's side, and describes the protocol.
+"""The follower's side of a term. ``term.py`` is the leader's side, and ``voting.py`` the protocol.
 
 ``bucket.py`` creates a ``Following`` when a leader sends ``Join``. The follower stores the entries of each
 ``Round`` in order, and acknowledges the round with ``Confirm``. Meanwhile it copies the partitions that
@@ -47,9 +47,9 @@ class Following:
             shared: shared.position
             for shared in {hard_state.cursors[partition] for partition in self.partitions}
         }
-        # A partition needs no state transfer if its copy is intact, and the leader has not changed it since.
         same: list[int] = []
         differing: list[int] = []
+        # A partition needs no state transfer if its copy is intact, and the leader has not changed it since.
         # This replica may be at a position of the leader's predecessor (``base``), or of this term if it has
         # followed before. Suppose that the leader took over at timestamp 100, and the partition last changed
         # at 40. A copy at 70 under the predecessor's ballot is the same. One at 30 lacks that change, and one
@@ -125,7 +125,7 @@ class Following:
             if packet:
                 packets.append(packet)
             # Consecutive entries are stored in one write, which takes only its last entry's removals and
-            # voters. So an entry with either ends the write. Removals could not be collected anyway: if this
+            # voters. So an entry with either ends the write. Removals could not be combined anyway: if this
             # entry removes a key and the next one sets it again, one write would lose their order.
             if removed or entry.voters is not None or entry is message.entries[-1]:
                 hard_state.append(

@@ -275,7 +275,8 @@ class HardState:
     def new_cursor(self, position: Position, *, first_partition: int = 0) -> TermCursor:
         """Create a cursor at a position. It is stored once some partition refers to it.
 
-        Only a cursor that ``append`` will advance needs its term's ``first_partition``.
+        Only a cursor that ``append`` will advance needs its term's ``first_partition``. A partition is in one
+        term at a time, so no two advancing cursors share that system value.
         """
         self._serial += 1
         self._is_saved = False
@@ -424,7 +425,7 @@ class HardState:
         if self._awaits_syncs:
             await self._sync.on_disk(self._ticket)
 
-    def when_durable(self, done: Callable[[], None]) -> None:
+    def when_durable(self, done: Callable[[], object]) -> None:
         """Call ``done`` once all steps are durable, or at once if the sync mode does not wait.
 
         After a failed fsync ``done`` is never called, and the other nodes treat the silence as an unknown

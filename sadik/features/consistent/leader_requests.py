@@ -5,6 +5,18 @@ partitions. ``replication.py`` uses the reads when a transaction needs a key tha
 
 The leader replies only after a majority has confirmed the state that it read, so the requester never gets
 data that could still be lost. The message kind is ``OWNER``, the protocol's name for a leader.
+
+A ``Term`` is this node's leadership of some partitions (``term.py``). Requests run only while it is *open*,
+which a term in a route always is. After an ``await``, check ``is_open`` again before writing. ``Misrouted``
+means that the request may be repeated, which ``ask`` does at the node where it began.
+
+request                         writes  repeated after an unknown outcome  harmless if it runs late
+ReadSets, ReadCollection, Mark  no      yes                                yes
+Restore                         yes     yes: it skips existing keys        yes
+Clear                           yes     no                                 no: it would delete newer keys
+
+A new request needs a branch in ``_answer``. ``_run_or_forward`` applies the first two columns, and ``_serve``
+the last. A read may still delete expired keys, which does not count as a write of the request.
 """
 
 from __future__ import annotations
@@ -13,7 +25,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, assert_never
 
 import msgspec
 
@@ -183,10 +195,15 @@ class LeaderRequests:
 
     # Local records.
 
-    def _records(self, term: Term | None, addresses: Sequence[Address]) -> Found:
-        """Read this node's records. If it is the leader (``term``), it first deletes the expired keys."""
+    def _records(self, term: Term, addresses: Sequence[Address]) -> Found:
+        """Read records as the leader of an open term, after deleting those that have expired.
+
+        An unreadable record raises ``Misrouted`` (``mark_unverified``), except in a salvaged term. There it
+        is returned without ``readable``, and properties such as ``kind`` raise ``CorruptRecord``.
+        """
         store = self._store
         wanted: list[BucketAddress] = [(store.buckets.get(bucket), *names) for bucket, *names in addresses]
+        # Read again after a delete. It is stored locally at once, so the next pass no longer finds the key.
         while True:
             before_ms = store.clock.wall_ms()
             records = store.records(wanted)
@@ -195,19 +212,20 @@ class LeaderRequests:
             now_ms = max(before_ms, store.clock.wall_ms())
             expired: list[Item] = []
             for record in records.values():
-                record.dot_source = term or READ_ONLY_COPY
+                record.dot_source = term
                 if not record.readable:
                     self.mark_unverified(term, record.bucket, record.digest)
-                elif term and expiry.has_expired(term, record.name, record.encoded, now_ms):
+                elif expiry.has_expired(term, record.name, record.encoded, now_ms):
                     expired.append((record.digest, record.name, record.encoded))
-            if term is None or not expired:
+            if not expired:
                 return records
             expiry.delete(term, expired)
 
     def mark_unverified(self, term: Term | None, name: bytes, digest: bytes) -> None:
         """Have the copy of a partition with an unreadable record replaced by another replica's.
 
-        Raises ``Misrouted`` if the term is no longer open afterwards.
+        This retires the partition's term, and then raises ``Misrouted``. A salvaged term stays open, because
+        no better copy is left. ``term`` is None for a stale read at a follower (``replication.py``).
         """
         bucket = self._buckets[name]
         bucket.mark_unverified(bucket.hard_state.partition_of(digest))
@@ -220,13 +238,13 @@ class LeaderRequests:
     # Whole collections, and whole buckets.
 
     async def _local_collection(
-        self, term: Term | None, hashed_key: HashedKey, kind: int
+        self, term: Term, hashed_key: HashedKey, kind: int
     ) -> kernel.CollectionIndex | None:
         """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
         # A load only fills the cache. The key is read again afterwards, because it may have changed
         # meanwhile. A whole collection is in the cache when its load returns, so the loop repeats only if the
         # key has changed.
-        while term is None or term.is_open:
+        while term.is_open:
             (record,) = self._records(term, [(hashed_key.bucket.name, hashed_key.key)]).values()
             if record.kind != kind:
                 if record.exists:
@@ -234,7 +252,7 @@ class LeaderRequests:
                 return None
             cached = self._local.cache.find(hashed_key.name, hashed_key.digest, kind, record.view.cleared_at)
             if cached is not None:
-                record.dot_source.expire_fields(hashed_key.digest, cached.collection, record.now_ms)
+                term.expire_fields(hashed_key.digest, cached.collection, record.now_ms)
                 return cached.collection
             loaded = await self._load(hashed_key, kind, record.view.cleared_at)
             if not loaded.is_whole:
@@ -289,14 +307,6 @@ class LeaderRequests:
 
     # Requests to the leader.
 
-    async def _wait_for_retry(self, error: Unavailable, deadline_ns: int) -> None:
-        """Sleep for a tick before a retry. Raises the error instead if no retry can succeed in time."""
-        if not isinstance(error, Misrouted):
-            raise error
-        if self._now_ns() + TICK_MS * 1_000_000 >= deadline_ns:
-            raise Unavailable(str(error))
-        await asyncio.sleep(TICK_MS / 1000)
-
     async def ask(self, request: LeaderRequest, deadline_ns: int) -> LeaderReply:
         """Return the confirmed reply of a partition's leader, which may be this node.
 
@@ -306,7 +316,9 @@ class LeaderRequests:
             try:
                 return await self._run_or_forward(request, deadline_ns, is_forwarded=False)
             except Misrouted as error:
-                await self._wait_for_retry(error, deadline_ns)
+                if self._now_ns() + TICK_MS * 1_000_000 >= deadline_ns:
+                    raise Unavailable(str(error)) from None
+            await asyncio.sleep(TICK_MS / 1000)
 
     async def _run_or_forward(
         self, request: LeaderRequest, deadline_ns: int, *, is_forwarded: bool
@@ -367,12 +379,15 @@ class LeaderRequests:
             collection = await self._local_collection(term, hashed_key, request.kind)
             if collection is None:
                 return LeaderReply()
-            return LeaderReply(collection.cleared_at, self._elements(hashed_key))
+            return LeaderReply(number=collection.cleared_at, items=self._elements(hashed_key))
         if isinstance(request, Restore):
             read = partial(self._read_key, term, request.bucket)
-            return LeaderReply(await restoring.restore(term, request.pieces, read))
-        await self._clear(term, request.partition)
-        return LeaderReply()
+            kept_keys = await restoring.restore(term, request.pieces, read)
+            return LeaderReply(number=kept_keys)
+        if isinstance(request, Clear):
+            await self._clear(term, request.partition)
+            return LeaderReply()
+        assert_never(request)
 
     async def _read_sets(self, term: Term, request: ReadSets) -> LeaderReply:
         now_ms = self._store.clock.wall_ms()
@@ -382,13 +397,13 @@ class LeaderRequests:
         exist = [not record.element and bool(record.kind) and record.exists for record in records]
         if not all(record.readable for record in records):
             raise CorruptRecord("the stored record of this key cannot be read")
+        # The reply is the state of this moment. Later writes, including the removals below, do not change it.
+        items = [(record.digest, record.name, record.encoded) for record in records]
         for record, exists in zip(records, exist, strict=True):
             if record.kind == typed.HASH and not exists:
                 # Loading the hash removes its expired fields, which the next leader might show again.
                 await self._try_to_load(term, record)
-        return LeaderReply(
-            now_ms, [(record.digest, record.name, record.encoded) for record in records], exist
-        )
+        return LeaderReply(number=now_ms, items=items, exist=exist)
 
     async def _read_mark(self, term: Term, request: Mark) -> LeaderReply:
         # The read deletes an already expired key now, so that this does not count as a change later.
@@ -396,7 +411,7 @@ class LeaderRequests:
         if record.kind in (typed.SET, typed.SORTED):
             # Only a cached collection can show that a write has left a member unchanged.
             await self._try_to_load(term, record)
-        return LeaderReply(self._local.marks.of(record.digest, term))
+        return LeaderReply(number=self._local.marks.of(record.digest, term))
 
     async def _try_to_load(self, term: Term, record: Record) -> None:
         """Load a key's collection into the cache, unless it is too large or has changed its type."""
@@ -404,9 +419,9 @@ class LeaderRequests:
             await self._local_collection(term, HashedKey.of(term.hard_state.bucket, record.key), record.kind)
 
     def _read_key(self, term: Term, name: bytes, key: bytes) -> Record:
-        """Read a key as the leader. A salvaged term treats an unreadable record as missing.
+        """Read a key for a restore. An unreadable record counts as missing, so that the backup replaces it.
 
-        In any other term ``_records`` raises ``Misrouted`` for it, because ``mark_unverified`` ends the term.
+        That happens only in a salvaged term. In any other, ``_records`` raises ``Misrouted``.
         """
         (record,) = self._records(term, [(name, key)]).values()
         if not record.readable:

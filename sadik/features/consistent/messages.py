@@ -30,7 +30,8 @@ class Poll(_StrongMessage, tag=1, frozen=True):
     """Requests a replica's state of some partitions. With a ballot, the replica first promises it.
 
     Attributes:
-        opened: The sender's ``HardState.opened_bitmap``, or empty. The receiver merges it into its own.
+        opened: A bitmap of the partitions that have ever served requests (``opened_partitions.py``), or
+            empty. The receiver merges it into its own.
     """
 
     bucket: bytes
@@ -124,6 +125,7 @@ class Compare(_StrongMessage, tag=6, frozen=True):
             is a follower of the receiver.
         is_salvaged: The sender accepts a copy that is not intact, because no better one is left.
         uncopied: All partitions that a follower has not copied yet, in the order in which it copies them.
+            The leader uses them to split its term (``progress.split_groups``).
     """
 
     bucket: bytes

@@ -37,6 +37,7 @@ class OpenedPartitions:
         members = sorted(bucket.members() - {bucket.me}) if any(opened) else []
         unaware = [node for node in members if self._known.get(node) != opened and bucket.is_up(node)]
         for node in unaware:
+            # This abandons an unanswered poll. A member that always answers too late is only polled again.
             if node in self._sessions:
                 self._sessions[node].stop_listening()
             session = self._sessions[node] = bucket.sessions.begin(

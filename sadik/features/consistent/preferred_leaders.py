@@ -1,8 +1,8 @@
 """Chooses the preferred leader of each partition of a strongly consistent bucket, for ``bucket.py``.
 
 A pipeline waits for a replication round whenever its next write belongs to another term. All partitions with
-the same replicas therefore get the same leader, so that they can share a term. A hash of the bucket's name
-breaks ties, so that different buckets load different nodes.
+the same replicas therefore normally get the same leader, so that they can share a term. A hash of the
+bucket's name breaks ties, so that different buckets load different nodes.
 """
 
 from __future__ import annotations

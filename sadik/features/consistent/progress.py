@@ -1,7 +1,8 @@
 """The leader's bookkeeping of how far each replica has followed its term (``term.py``).
 
 A *round* is one numbered message from the leader to its followers, with the writes since the last one.
-``Voters`` is one set of voters, or two during a membership change. A majority is then needed in each.
+``Voters`` is one set of voters, or two during a membership change. A majority is then needed in each. The
+lists of replicas below also have those that do not vote, which ``is_majority`` ignores.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ class Follower:
         is_full: The replica is at its memory limit, as of its last acknowledgement.
         uncopied: The partitions that the replica still has to copy, as of its last ``Compare``. It copies
             them in this order.
-        answered: The last round that the replica has acknowledged, even while copying. It shows liveness.
-        confirmed: The last round that it acknowledged with all records. Only this counts for a majority.
+        answered_round: The last round that it has acknowledged, even while copying. It shows liveness.
+        confirmed_round: The last round that it acknowledged with all records. Only this counts as a vote.
         silent_since_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
         invite_at_ns: The replica is not invited again before this time.
     """
@@ -37,8 +38,8 @@ class Follower:
     is_caught_up: bool = False
     is_full: bool = False
     uncopied: Sequence[int] = ()
-    answered: int = 0
-    confirmed: int = 0
+    answered_round: int = 0
+    confirmed_round: int = 0
     silent_since_ns: int = 0
     invite_at_ns: int = 0
 
@@ -55,14 +56,14 @@ def copying_voters(followers: Mapping[NodeId, Follower]) -> list[Voter]:
     return [
         Voter(node, follower.incarnation)
         for node, follower in followers.items()
-        if follower.session and follower.answered and not follower.is_caught_up
+        if follower.session and follower.answered_round and not follower.is_caught_up
     ]
 
 
 def _confirmed_by(voter: Voter, followers: Mapping[NodeId, Follower]) -> int:
     """Return the last round that a voter has confirmed. Another incarnation of its node does not count."""
-    follower = followers[voter.node]
-    return follower.confirmed if follower.incarnation == voter.incarnation else 0
+    follower = followers[voter.node]  # ``Term`` keeps an entry for each voter.
+    return follower.confirmed_round if follower.incarnation == voter.incarnation else 0
 
 
 def _round_of_set(voter_set: Sequence[Voter], followers: Mapping[NodeId, Follower]) -> int:
@@ -105,8 +106,8 @@ def split_groups(
 ) -> list[list[int]]:
     """Group a term's partitions into those that a majority has, the one being copied, and the rest.
 
-    The caught-up replicas must not be a majority yet. It is completed with the followers that have the fewest
-    partitions left to copy. The result is empty if splitting the term would not help.
+    The caught-up replicas must not be a majority yet. The followers with the fewest partitions left to copy
+    make up the rest of the majority. The result is empty if splitting the term would not help.
 
     The one being copied is a group of its own because it is probably large. Its group has a separate
     transfer, so the rest need not wait behind it.

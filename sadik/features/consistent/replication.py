@@ -5,7 +5,7 @@ local records, like a single-node cluster, and commits it immediately. The repli
 confirmed everything that the transaction read and wrote. A ``Term`` is a group of partitions that this node
 leads, and an *entry* is one atomic write that a term replicates (``term.py``).
 
-Records of other partitions are *foreign*. The transaction reads copies of them, which their leaders return
+Here a record is *foreign* if the transaction reads a copy of it (``_prepare``). Its leader returns that copy
 only after a majority has confirmed them (``leader_requests.py``).
 """
 
@@ -151,7 +151,10 @@ class StrongReplication(Feature):
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
-        """Forbid stale reads, and name the home partition if the command may read other partitions."""
+        """Forbid stale reads, and name the home partition if the command may read other partitions.
+
+        ``others`` are the keys that it reads besides ``key``, or None if they are unknown.
+        """
         if options.r == 1:
             # A write must not depend on a stale copy, even if its connection allows stale reads (R=1).
             options = replace(options, r=None)
@@ -302,8 +305,8 @@ class StrongReplication(Feature):
     ) -> None:
         """Fetch a whole collection from its leader into ``copies``, or record the error there.
 
-        A collection that this node leads needs no copy. It is among the ``unconfirmed_collections`` only if
-        it has an unreadable record, and then fails.
+        A collection that is not foreign is read locally, by its leader or in a stale read. It is among the
+        ``unconfirmed_collections`` only if it has an unreadable record, and then fails.
         """
         _, kind, _ = reference
         partition = self._buckets[key_record.bucket].hard_state.partition_of(key_record.digest)

@@ -4,7 +4,7 @@ A ``Misrouted`` error means that nothing was done, so the request may be retried
 A flush or a restore also raises it when it is partly done, because it is safe to repeat. ``LeaderRequests``
 keeps that outcome from clients.
 
-The last clause of each message, after a semicolon, tells the outcome. Other modules split messages there.
+The last clause of each message, after a semicolon, tells the outcome. ``errors.cause_of`` removes it.
 """
 
 from __future__ import annotations

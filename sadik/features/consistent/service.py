@@ -3,6 +3,17 @@
 It opens and closes a ``StrongBucket`` as bucket properties change, and passes on the node's events and
 messages. It also limits concurrent elections, and gives the replicas a new incarnation (``voting.Voter``)
 when the disk may have lost data. ``voting.py`` describes the protocol and its vocabulary.
+
+Invariant: a new incarnation is stored before the evidence of the loss is gone. After a crash the replica
+would otherwise vote as before, could form a majority with a lagging replica, and drop a confirmed write.
+
+evidence                 renewed by             stored before the evidence goes, because
+``--accept-loss``        ``__init__``           it saves and syncs, or else the node does not start
+an old copy of the disk  ``on_old_disk``        it saves, and ``Node._adopt_disk`` syncs before the start
+``Engine.in_doubt``      ``_record_data_loss``  each tick saves it while ``in_doubt`` lasts
+
+A *staged copy* is the new form of a bucket that is being converted (``prepare``). It has a hard state but no
+``StrongBucket`` yet, and gets a new incarnation on the same occasions.
 """
 
 from __future__ import annotations
@@ -36,7 +47,7 @@ from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService
 
 BUCKETS_MAX: Final = 64
-"""The most strongly consistent buckets. Each has its own elections and per-partition tables in memory."""
+"""The maximum number of strongly consistent buckets. Each has its own elections and tables in memory."""
 _CURRENT_MS: Final = 500
 """The timeout of ``wait_until_current`` on fast links."""
 _ELECTIONS_MAX: Final = 4
@@ -48,7 +59,7 @@ class StrongService(Feature):
 
     Args:
         on_routes_changed: Called when a partition may have another leader.
-        has_lost_data: The operator has declared that the disk may lack data.
+        has_lost_data: The operator has declared that the disk may lack data (``--accept-loss``).
         always_syncs: See ``HardState``.
 
     Raises:
@@ -75,6 +86,7 @@ class StrongService(Feature):
         self.buckets: dict[bytes, StrongBucket] = {}
         self._members, self._on_routes_changed = members, on_routes_changed
         self.counts = ElectionCounts()
+        # By name, the storage space in which each of ``buckets`` was opened.
         self._spaces: dict[bytes, int] = {}
         self._me = me
         self._store = store
@@ -88,9 +100,10 @@ class StrongService(Feature):
         self._degraded: Collection[NodeId] = frozenset()
         self._memory, self._is_full = store.memory, False
         # The first tick sets this, and ``close`` resets it. Only in between does the node take part.
+        # ``Node.close`` stops the ticks before it calls ``close``.
         self._is_running = False
         self._is_tick_due = False
-        self._was_unverified = False
+        self._was_in_doubt = False
         # By storage space, the hard states of staged copies whose new incarnation is not stored yet.
         self._unsaved_staged: dict[int, HardState] = {}
         for name in store.buckets.names():
@@ -110,43 +123,50 @@ class StrongService(Feature):
         # it.
         if name in self.buckets and self._spaces[name] != current.space:
             self._close(name)
-        if current.staged is None and current.conversion_space_max > current.space:
+        latest_staged_space = current.conversion_space_max
+        if current.staged is None and latest_staged_space > current.space:
             # The staged copy has ended, but the bucket has not switched to its space. So the
             # conversion was cancelled, and the hard state from ``prepare`` is garbage.
-            self._remove_hard_state(current.conversion_space_max)
+            self._remove_hard_state(latest_staged_space)
         if not current.properties.consistent:
             return
         if name not in self.buckets:
-            self._spaces[name] = current.space
-            self.buckets[name] = StrongBucket(
-                self._hard_state_of(current),
-                self._me,
-                sessions=self._sessions,
-                clock=self._store.clock,
-                entropy=self._entropy,
-                members=self._members.present,
-                may_elect=self._may_elect,
-                on_routes_changed=self._on_routes_changed,
-                on_vacancy=self._tick_soon,
-                timeout_ms=self._timeout_ms,
-                counts=self.counts,
-            )
-            self.buckets[name].degraded = self._degraded
-            if self._unsaved_staged.pop(current.space, None) is not None:
-                # The bucket has loaded the incarnation from before the loss.
-                self.buckets[name].renew_incarnation()
-            # This process is seeing the bucket become strongly consistent. Members that took no part, and
-            # have not been linked since, cannot have a copy. After a restart that is unknown.
-            if self._is_running and current.conversion and current.stops_writes:
-                self.buckets[name].hard_state.absent_since_creation = {
-                    *current.conversion.absent
-                } & self._members.absent()
-            # Drop the collection cache, which may hold collections of the bucket's previous form.
-            self._store.observer.clear()
+            self._open(current)
         self.buckets[name].on_view(self._view)
         if current.conversion is not None:
             # Clients may be waiting for the first election.
             self._tick_soon()
+
+    def _open(self, bucket: Bucket) -> None:
+        """Create the ``StrongBucket`` of a bucket, at startup or when it becomes strongly consistent."""
+        self._spaces[bucket.name] = bucket.space
+        strong_bucket = self.buckets[bucket.name] = StrongBucket(
+            self._hard_state_of(bucket),
+            self._me,
+            sessions=self._sessions,
+            clock=self._store.clock,
+            entropy=self._entropy,
+            members=self._members.present,
+            may_elect=self._may_elect,
+            on_routes_changed=self._on_routes_changed,
+            on_vacancy=self._tick_soon,
+            timeout_ms=self._timeout_ms,
+            counts=self.counts,
+        )
+        strong_bucket.degraded = self._degraded
+        if self._unsaved_staged.pop(bucket.space, None) is not None:
+            # The staged copy's new incarnation was never stored, so the bucket has loaded the old one. This
+            # renews it and tries to save it, and ``_save_incarnations`` covers the bucket from now on.
+            strong_bucket.renew_incarnation()
+        is_being_created = self._is_running and bucket.stops_writes
+        if is_being_created and bucket.conversion:
+            # The first election waits for all members but these. They took no part in the conversion and have
+            # had no link since, so they cannot have a copy. After a restart that is unknown. Too few only
+            # delay the election, but one too many could have writes that the election then ignores.
+            absent = {*bucket.conversion.absent} & self._members.absent()
+            strong_bucket.hard_state.absent_since_creation = absent
+        # Drop the collection cache, which may hold collections of the bucket's previous form.
+        self._store.observer.clear()
 
     def _hard_state_of(self, bucket: Bucket) -> HardState:
         """Load a bucket's hard state from the engine, or create an empty one."""
@@ -176,7 +196,13 @@ class StrongService(Feature):
             bucket.on_view(view)
 
     def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
-        """Record the nodes that should not lead. Newly ``suspected`` nodes lose their leadership at once."""
+        """Handle a change of the nodes' health (``node/takeover/service.py``).
+
+        Args:
+            degraded: All nodes that are degraded or demoted. They should hand over their partitions.
+            suspected: The demoted nodes that have just become overdue here, or unreachable for a peer. They
+                lose their leadership at once.
+        """
         if degraded == self._degraded and not suspected:
             return
         self._degraded = degraded
@@ -286,6 +312,8 @@ class StrongService(Feature):
                 Position(ballot, timestamp, (voters,)), first_partition=partitions[0]
             )
             hard_state.mark_intact(partitions, cursor)
+        # Mark all partitions as having had data. If their replicas are all wiped, an election then reports
+        # the loss, instead of taking them for new ones (``opened_partitions.py``).
         hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))
         hard_state.save()
 
@@ -326,22 +354,22 @@ class StrongService(Feature):
     def _record_data_loss(self) -> None:
         """Renew and persist the incarnations if the engine is ``in_doubt``, and so may have lost any record.
 
-        The node takes no part in the protocol until the engine has accepted the loss. Under its old
-        incarnation, it could form a majority with a lagging replica, and drop a confirmed write.
+        That state ends when the engine *accepts* the loss, after a full round of anti-entropy
+        (``node/purging/unverified_keys.py``). Until then the buckets get no ticks and no new sessions.
         """
         in_doubt = self._store.engine.in_doubt
-        if in_doubt and not self._was_unverified:
+        if in_doubt and not self._was_in_doubt:
             self._renew_incarnations()
         if in_doubt:
-            # The new incarnations must be stored before the engine accepts the loss, so each tick retries.
+            # The next tick retries a failure.
             with suppress(StorageError):
                 self._save_incarnations()
-        self._was_unverified = in_doubt
+        self._was_in_doubt = in_doubt
 
     def _renew_incarnations(self) -> None:
         """Make this node a new voter in all buckets, including the staged copies of conversions.
 
-        ``_save_incarnations`` must follow.
+        A bucket only tries to save its state, and a staged copy does not. ``_save_incarnations`` must follow.
         """
         for bucket in self.buckets.values():
             bucket.renew_incarnation()

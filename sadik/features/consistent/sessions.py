@@ -66,7 +66,8 @@ class ReplicaSessions:
     """All sessions of one node.
 
     Args:
-        on_new_session: Gets the first message of a session that another node begins.
+        on_new_session: Gets the first message of a session that another node begins, and any late message
+            of a session to which this node no longer listens.
 
     Attributes:
         unsent: The ``End`` messages that a full link queue has rejected. They are retried, because a follower

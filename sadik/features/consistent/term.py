@@ -26,12 +26,11 @@ callback may run further requests or close the term, so check the state again af
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from sadik.comms.messages import encode
 from sadik.comms.time_limits import TimeLimits
@@ -52,6 +51,7 @@ from sadik.features.consistent.messages import (
     Round,
 )
 from sadik.features.consistent.progress import Follower, caught_up_voters
+from sadik.features.consistent.round_waiters import Confirmed, PartitionsUsed, RoundWaiter
 from sadik.features.consistent.sessions import ReplicaSessions
 from sadik.features.consistent.state_transfer import PAGES_BEFORE_SPLIT, UnreadableSource, differences
 from sadik.features.consistent.voting import Position, Voters, is_majority, nodes_of
@@ -60,16 +60,6 @@ from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.node.data.dot_source import STRONG_ACTOR, DotSource
 from sadik.node.data.items import KEY_DIGEST_BYTES
-
-log = logging.getLogger("sadik.exact")
-
-Confirmed = Callable[[Unavailable | None], None]
-"""A callback that gets None once a majority has confirmed, or else an error.
-
-The text of an error does not say whether a write was applied.
-"""
-PartitionsUsed = Callable[[], Iterable[int]]
-"""Returns the partitions that a request has used. It is called only when a term is split."""
 
 NO_MAJORITY_NS: Final = 2_000_000_000
 """A leader steps down after this long without a majority of followers."""
@@ -111,15 +101,6 @@ class TermHost(Protocol):
     def mark_unverified(self, partition: int) -> None: ...
 
 
-class _RoundWaiter(NamedTuple):
-    """A request whose reply waits until a majority has confirmed round number ``round``."""
-
-    round: int
-    deadline_ns: int
-    done: Confirmed
-    used: PartitionsUsed | None
-
-
 class Term(DotSource):
     """The leader's state for some partitions under one ballot. It also issues their timestamps.
 
@@ -132,6 +113,14 @@ class Term(DotSource):
     Attributes:
         assigned: The replicas according to the layout, with the preferred leader first.
         is_idle: The term is open, and gets no ticks. ``on_tick`` sets this, and ``wake`` resets it.
+
+    Round 1 is the invitation of the followers. These numbers never decrease, and 0 means none:
+
+    _sent_round       the last round that was sent
+    _flushed_round    the last one that ``flush`` sent; at most ``_sent_round``
+    _confirmed_round  the last one that a majority has stored; at most ``_sent_round``
+    _timed_round      the last one whose latency is measured, for group commit; at most ``_flushed_round``
+    _voters_round     the one that carries the current voters; at most ``_sent_round + 1``
     """
 
     def __init__(
@@ -161,23 +150,18 @@ class Term(DotSource):
         self._followers = {node: Follower() for node in (*assigned, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
         self._last_issued = position.stamp
-        # ``_round`` is the last round that was sent.
-        # Round 1 is the invitation of the followers. ``_voters_round`` is the round that carries the current
-        # voters. As in Raft, they change again only once it is confirmed: otherwise the old and the new set
-        # could each elect a leader.
-        self._round = self._voters_round = 1
-        # The last round that a majority has confirmed, and the last one that ``flush`` has sent.
-        self._confirmed = self._flushed = 0
+        self._sent_round = self._voters_round = 1
+        self._confirmed_round = self._flushed_round = 0
         self._entries: list[Entry] = []
         # An entry or a waiter has been added since ``flush`` last sent a round.
         self._is_flush_due = False
-        # One round at a time is timed: its number, when it was sent, and whether the previous one was fast.
+        # One round at a time is timed. ``_timed_ns`` is when it was sent.
         self._timed_round = self._timed_ns = 0
         self._was_round_fast = False
         # When to check next whether the voters must change, or a better leader is available: 0 for the next
         # tick, or NEVER_NS once nothing is left to do. Each change of a follower or the cluster resets it.
         self._review_ns = 0
-        self._waiters: deque[_RoundWaiter] = deque()
+        self._waiters: deque[RoundWaiter] = deque()
         # When a majority last followed or was copying, and when the term began.
         self._majority_seen_ns = self._begun_ns = host.clock.monotonic_ns()
 
@@ -187,7 +171,7 @@ class Term(DotSource):
         self.hard_state.save()
         self.invite(self._majority_seen_ns)
         self._update_open()
-        self.hard_state.when_durable(partial(self._count_ack, self._own, 1))
+        self.hard_state.when_durable(partial(self._count_ack, self._own, number=1))
 
     # Requests.
 
@@ -237,13 +221,16 @@ class Term(DotSource):
         self._flush_soon()
 
     def confirm(self, done: Confirmed, deadline_ns: int, used: PartitionsUsed | None = None) -> None:
-        """Call ``done`` once a majority has stored all entries so far, and still follows this leader."""
+        """Call ``done`` once a majority has stored all entries so far, and still follows this leader.
+
+        The term may be in any state, because it can change while a request awaits.
+        """
         if self.is_closed:
             done(self._quorum_error("the leader has changed"))
             return
         # A round that is already in flight will not do, even for a read. The followers may have acknowledged
         # it before they elected another leader, whose writes the read would miss.
-        self._waiters.append(_RoundWaiter(self._round + 1, deadline_ns, done, used))
+        self._waiters.append(RoundWaiter(self._sent_round + 1, deadline_ns, done, used))
         self._flush_soon()
 
     def _flush_soon(self) -> None:
@@ -263,17 +250,17 @@ class Term(DotSource):
             return
         # Group commit: a round costs more than an operation, so requests accumulate while a quick round is in
         # flight. They also accumulate during the local fsync, as no disk would take them before it ends.
-        is_timed_round_in_flight = self._confirmed < self._timed_round
-        is_syncing = self._own.confirmed < self._flushed and self._confirmed < self._flushed
+        is_timed_round_in_flight = self._confirmed_round < self._timed_round
+        is_syncing = max(self._own.confirmed_round, self._confirmed_round) < self._flushed_round
         if (is_timed_round_in_flight and self._was_round_fast) or is_syncing:
             return
         self._is_flush_due = False
         if not is_timed_round_in_flight:
-            self._timed_round = self._round + 1
+            self._timed_round = self._sent_round + 1
             self._timed_ns = self._host.clock.monotonic_ns()
         self._send_round()
-        self._flushed = self._round
-        self.hard_state.when_durable(partial(self._count_ack, self._own, self._round))
+        self._flushed_round = self._sent_round
+        self.hard_state.when_durable(partial(self._count_ack, self._own, self._sent_round))
 
     def _send_round(self) -> None:
         """Send the queued entries to all followers as the next round.
@@ -281,8 +268,8 @@ class Term(DotSource):
         Only ``flush`` also requests the leader's own acknowledgement. The other callers send a round early,
         and only if entries are queued. A flush is then still due, and its round acknowledges the early ones.
         """
-        self._round += 1
-        payload = encode(Round(self._round, self._entries))
+        self._sent_round += 1
+        payload = encode(Round(self._sent_round, self._entries))
         self._entries = []
         for follower in self._followers.values():
             if follower.session is not None and not follower.session.send(payload):
@@ -312,8 +299,8 @@ class Term(DotSource):
         changed = self.hard_state.changed[self.partitions].tolist()
         origins = list(map(Origin, self.partitions, bases, changed))
         follower.session = self._host.sessions.begin(node, partial(self._on_message, follower))
-        follower.answered = follower.silent_since_ns = 0
-        join = Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
+        follower.answered_round = follower.silent_since_ns = 0
+        join = Join(self.hard_state.bucket.name, self._sent_round, self.cursor.position, origins)
         if not follower.session.send(join):
             self._drop(follower, _SEND_QUEUE_FULL)
 
@@ -343,13 +330,14 @@ class Term(DotSource):
                 self.retire()
 
     def _on_confirm(self, follower: Follower, message: Confirm) -> None:
-        follower.answered = message.round
+        follower.answered_round = message.round
         follower.silent_since_ns = 0
         # With a new incarnation, the replica may have lost data. Its earlier acknowledgements are void, and
         # the voters must be reviewed to admit it again.
         if message.incarnation != follower.incarnation:
             follower.incarnation = message.incarnation
-            follower.confirmed = self._review_ns = 0
+            follower.confirmed_round = 0
+            self._review_ns = 0
         # A follower that is still copying could not give a write to the next leader, so it confirms none.
         if not message.is_caught_up:
             return
@@ -424,21 +412,23 @@ class Term(DotSource):
 
     def _count_ack(self, follower: Follower, number: int) -> None:
         """Record that a replica has stored a round, and release the requests that now have a majority."""
-        follower.confirmed = max(follower.confirmed, number)
-        if number <= self._confirmed or self.is_closed:
+        follower.confirmed_round = max(follower.confirmed_round, number)
+        if number <= self._confirmed_round or self.is_closed:
             return
+        # The majority can be beyond this round only after a change of the voters. The round that carries that
+        # change then releases the later requests.
         reached = min(number, progress.majority_round(self.cursor.voters, self._followers))
-        if self._confirmed < self._timed_round <= reached:
+        if self._confirmed_round < self._timed_round <= reached:
             self._was_round_fast = self._host.clock.monotonic_ns() - self._timed_ns < _FAST_ROUND_NS
-        is_first_majority = self._confirmed == 0 and reached > 0
-        self._confirmed = max(self._confirmed, reached)
+        is_first_majority = self._confirmed_round == 0 and reached > 0
+        self._confirmed_round = max(self._confirmed_round, reached)
         if is_first_majority:
             self._host.on_first_majority(self)
         if self._is_flush_due:
             self._host.call_soon(self.flush)
         waiters = self._waiters
         while waiters and waiters[0].round <= reached:
-            _notify(waiters.popleft().done, None)
+            waiters.popleft().notify(None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
         return progress.quorum_error(self.cursor.voters, self._followers, why)
@@ -481,11 +471,15 @@ class Term(DotSource):
             self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
             error = self._quorum_error("the request timed out")
             for waiter in overdue:
-                _notify(waiter.done, error)
+                waiter.notify(error)
 
     def _unanswered_followers(self) -> list[Follower]:
         followers = self._followers.values()
-        return [follower for follower in followers if follower.session and follower.answered < self._round]
+        return [
+            follower
+            for follower in followers
+            if follower.session and follower.answered_round < self._sent_round
+        ]
 
     def _drop_silent_followers(self, now_ns: int) -> None:
         timeout_ns = max(self._host.timeout_ns, NO_MAJORITY_NS) + self._host.limits.extra_ns()
@@ -500,7 +494,8 @@ class Term(DotSource):
         return is_majority(self.cursor.voters, following)
 
     def _are_voters_confirmed(self) -> bool:
-        return self._confirmed >= self._voters_round
+        """As in Raft, the voters must not change again before this, or two sets could each elect a leader."""
+        return self._confirmed_round >= self._voters_round
 
     def is_complete(self) -> bool:
         """Return True if the term is open, and each connected replica has all records."""
@@ -512,8 +507,8 @@ class Term(DotSource):
     def _review_leadership(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """Change the voters if necessary, and hand the partitions to a better leader if there is one.
 
-        A young term is not handed over, so that the partitions stay available most of the time even if the
-        preferred replica keeps losing its elections.
+        The current voters must be confirmed. A young term is not handed over, so that the partitions stay
+        available most of the time even if the preferred replica keeps losing its elections.
         """
         me, caught_up = self._host.me, caught_up_voters(self._followers)
         voters = reconfiguration.next_voters(self.cursor.voters, self.assigned, caught_up)
@@ -534,7 +529,7 @@ class Term(DotSource):
         """Replicate new voters as an entry. If it cannot be stored, the next review tries again."""
         with suppress(StorageError):
             self.write(batch=None, packet=b"", voters=voters)
-            self._voters_round = self._round + 1
+            self._voters_round = self._sent_round + 1
             self._update_open()
 
     def _drop_former_replicas(self) -> None:
@@ -565,24 +560,16 @@ class Term(DotSource):
         self.is_closed = self.is_retiring = True
         error = None if is_clean else self._quorum_error(reason)
         for follower in self._followers.values():
-            self._drop(follower, reason)
+            self._drop(follower, reason)  # This also resets ``is_open``.
         self._host.on_closed(self)
         waiters, self._waiters = self._waiters, deque()
         for waiter in waiters:
-            _notify(waiter.done, error)
+            waiter.notify(error)
 
 
-def _confirm_in_all(terms: Sequence[Term], waiter: _RoundWaiter, error: Unavailable | None) -> None:
+def _confirm_in_all(terms: Sequence[Term], waiter: RoundWaiter, error: Unavailable | None) -> None:
     """Answer a request of a split term once the parts that it has used have confirmed it."""
     if terms and error is None:
         terms[0].confirm(partial(_confirm_in_all, terms[1:], waiter), waiter.deadline_ns, waiter.used)
     else:
-        _notify(waiter.done, error)
-
-
-def _notify(done: Confirmed, error: Unavailable | None) -> None:
-    try:
-        done(error)
-    except Exception:
-        # Do not propagate the error, because other requests wait for the same round.
-        log.exception("unexpected error while completing a request in a strongly consistent bucket")
+        waiter.notify(error)

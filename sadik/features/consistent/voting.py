@@ -146,7 +146,7 @@ def source_of(copies: Mapping[NodeId, Copy], me: NodeId, worst: int = INTACT) ->
 @lru_cache(maxsize=256)
 def _source_among(states: tuple[tuple[NodeId, int, Position, bool], ...], me: NodeId) -> NodeId | None:
     """Compute ``source_of``, with a cache because hundreds of partitions of a term share their states."""
-    eligible = {node: position for node, _, position, is_able in states if is_able}
+    eligible = {node: position for node, _, position, is_eligible in states if is_eligible}
     if not eligible:
         return None
     source = max(eligible, key=lambda node: (eligible[node], node == me))
@@ -161,8 +161,8 @@ def _source_among(states: tuple[tuple[NodeId, int, Position, bool], ...], me: No
 def last_resort(copies: Mapping[NodeId, Copy], me: NodeId) -> NodeId:
     """Choose the best remaining copy, when all members have replied and ``source_of`` finds none.
 
-    A mixed copy that a majority is not ahead of has all confirmed writes. Without such a copy the partition
-    is new, or a majority of its voters has lost data.
+    A mixed copy has all confirmed writes if a majority of its voters report its position or an earlier one.
+    Without such a copy the partition is new, or a majority of its voters has lost data.
     """
 
     def worth(node: NodeId) -> tuple[bool, Position, int, bool]:

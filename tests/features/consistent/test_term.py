@@ -157,11 +157,11 @@ def test_writes_that_come_during_a_slow_sync_share_the_next_round():
             for life in cluster.lives.values():
                 life.worker.delay_s = 0.3
             await call(cluster, owner, "SET", "k", 0)
-            before, writes = term._round, []
+            before, writes = term._sent_round, []
             for _ in range(10):
                 writes.append(asyncio.ensure_future(call(cluster, owner, "INCR", "k")))
                 await asyncio.sleep(0.025)
             assert await asyncio.gather(*writes) == [b":%d\r\n" % number for number in range(1, 11)]
-            assert term._round == before + 2
+            assert term._sent_round == before + 2
 
     run(scenario())
