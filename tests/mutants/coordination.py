@@ -13,7 +13,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.kernels.buffers import Buffer
 from sadik.node import node as assembly
-from sadik.node.coordinator import batches, pending_batch, refusals
+from sadik.node.coordinator import batches, pending_batch, quorum_errors
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 from sadik.node.data.batch_store import BatchSpan
@@ -54,7 +54,7 @@ def a_timeout_is_called_a_failure() -> Iterator[None]:
     def definite(text: str, *, maybe_applied: bool = False, **named: Any) -> QuorumMissed:
         return QuorumMissed(text.replace("may have been applied", "nothing was done"), **named)
 
-    with replaced(refusals, "QuorumMissed", definite):
+    with replaced(quorum_errors, "QuorumMissed", definite):
         yield
 
 

@@ -24,7 +24,7 @@ from sadik.features.collections.quorum_reads import CollectionRequest
 from sadik.features.keyspace.messages import TruncateRequest
 from sadik.features.transactions.calls import CallsOfClient
 from sadik.ids import NodeId
-from sadik.node.coordinator.refusals import decode_failures, encode_failures
+from sadik.node.coordinator.quorum_errors import decode_failures, encode_failures
 from sadik.node.coordinator.relays import RelayedSets
 from sadik.node.keyspace.messages import ScanReply
 

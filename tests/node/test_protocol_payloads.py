@@ -26,7 +26,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
 from sadik.members import bootstrap, gossip, layout, rebalancing_reports, staging, state, voting
 from sadik.node.buckets import bucket as facts
-from sadik.node.coordinator import refusals
+from sadik.node.coordinator import quorum_errors
 from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
 from sadik.node.keyspace import messages as keyspace
@@ -187,10 +187,12 @@ def test_answers_are_packed_as_in_the_document() -> None:
     batch = of_both((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
     batch.answer(0, columns.OK, b"old")
     batch.answer(1, columns.FAILED)
-    failures = refusals.encode_failures({1: Overloaded("full")}, 0, 2)
+    failures = quorum_errors.encode_failures({1: Overloaded("full")}, 0, 2)
     packet = packets.encode_answers(batch, 0, 2, failures)
     assert packet == example("reply, a value, and a refusal")
-    told = refusals.decode_failures(packets.take_answers(batch, array("i", (0, 1)), packet), NodeId("n2"))
+    told = quorum_errors.decode_failures(
+        packets.take_answers(batch, array("i", (0, 1)), packet), NodeId("n2")
+    )
     assert isinstance(told[1], Overloaded)
     statuses = (columns.OK, columns.NOTHING, columns.AGAIN, columns.LIMIT, columns.CLOCK, columns.FAILED)
     assert statuses == tuple(range(6))

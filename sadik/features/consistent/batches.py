@@ -31,7 +31,7 @@ from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.coordinator.quorum_errors import encode_failures
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store

@@ -32,7 +32,6 @@ cdef class BatchCoordinator:
     cdef BatchStore _store
     cdef object _fallback, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
-    cdef bint _has_replicas
     cdef public bint has_others, has_sites
     cdef QuorumPlan _last_plan
     cdef public int64_t awake_until_ns

@@ -13,26 +13,27 @@ handler (the *slow path*).
 - *Send*: ``quorum_tracker.py``, which describes the quorum protocol, sends each node its share, counts the
   replies, and answers the clients.
 
-Routing gives each operation a *place*, in the column ``Batch.routing``:
+Each operation has a *place*, in the column ``Batch.routing``. It starts as HERE, and each step may change it.
+Routing (``Tally.route``) skips END, and the local replica applies only HERE.
 
-| place | the operation |
-|---|---|
-| HERE | is coordinated by this node, as one of its replicas |
-| HERE_BLIND | is a read that this node coordinates without a copy of its own (``reads/direct_reads.py``) |
-| OTHER | is forwarded to its coordinator |
-| ASKING | is coordinated here, but only after a quorum read of its key |
-| FALLBACK | is coordinated here, because no primary is reachable |
-| END | is not run, or not any further: its status is final |
+| place | the operation | set by |
+|---|---|---|
+| HERE | is coordinated by this node, as one of its replicas | routing |
+| HERE_BLIND | is a read coordinated here, without a usable local copy | routing, ``reads/direct_reads.py`` |
+| OTHER | is forwarded to its coordinator | routing |
+| ASKING | is coordinated here, but only after a quorum read of its key | routing; ``_apply`` |
+| FALLBACK | is coordinated here, because no primary is reachable | routing |
+| END | is not run, or not any further: its status is final | any step (``refusals.py``) |
 
 Routing also depends on the *source* of the batch:
 
-| source | the batch |
-|---|---|
-| CLIENT | may be forwarded |
-| PEER | must not be forwarded, for example because it was forwarded already |
-| ASKED | has ASKING operations whose keys were just read from a quorum |
-| AS_FALLBACK | has the FALLBACK operations of another batch |
-| READER | has reads that this node coordinates, whichever nodes store the keys |
+| source | the batch | created in |
+|---|---|---|
+| CLIENT | may be forwarded | ``submit``, ``_retry_misrouted`` |
+| PEER | must not be forwarded, for example because it was forwarded already | ``forwards.py`` |
+| ASKED | has the ASKING operations of another batch, after their quorum read | ``updates.py`` |
+| AS_FALLBACK | has the FALLBACK operations of another batch | ``_run_as_fallback`` |
+| READER | has reads that this node coordinates, whichever nodes store the keys | ``updates.py`` |
 
 Some operations run in a *sub-batch*, and their results are copied back into the original batch:
 
@@ -69,11 +70,11 @@ from sadik.node.coordinator import context_routing, refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.pending_batch import Done, PendingBatch
 from sadik.node.coordinator.protocol import BucketProtocol
+from sadik.node.coordinator.quorum_errors import encode_failures, set_refusal_errors
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
 from sadik.node.coordinator.reads import direct_reads
 from sadik.node.coordinator.reads.differences import DivergentReads
 from sadik.node.coordinator.reads.read_repair import ReadRepair
-from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
@@ -139,11 +140,12 @@ class BatchCoordinator:
         view: The current layout and set of live nodes.
         routes: The coordinator of each partition in that view.
         layout_mark: ``Layout.mark`` of that view. A newer layout has a higher mark.
-        is_alone: This is a single-node cluster (``View.alone``).
+        is_alone, has_others: This is a single-node cluster (``View.alone``), and the opposite.
         takeover_tag: A number that is equal on two nodes if they agree on who is demoted (``Routes.tag``).
-        is_changing_coordinators: Some keys may be moving to another coordinator. This and the two fields
+        is_changing_coordinators: Some keys may be moving to another coordinator. This and the fields
             above are copied from ``routes``, because every request reads them.
-        has_others, has_sites: Whether a batch may have to wait for other nodes, and for other sites.
+        has_sites: The cluster has several sites.
+        protocol: Routes and runs the operations on strongly consistent buckets.
         touched: The keys used since a takeover, with which a former coordinator detects conflicts.
         awake_until_ns: If the monotonic clock is past this time, the event loop has been blocked since its
             last tick, and the process may have been paused (``resume_guard.py``).
@@ -246,13 +248,12 @@ class BatchCoordinator:
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
         self.is_alone = self.view.alone
+        self.has_others = not self.is_alone
         self.takeover_tag = routes.tag
         self.is_changing_coordinators = routes.is_changing_coordinators
         # Unreachable nodes may accept deletes of their own. A new increment must not be backdated below
         # those, or they would hide it (``data/fence.py``).
         self._store.backdating.note_unreachable(self.view.up.count(False))
-        self._has_replicas = len(self.view.nodes) > 1
-        self.has_others = not self.is_alone
         self.has_sites = len(self.view.site_names) > 1
         # A one-entry cache, for the most recently routed bucket (``_plan_of``).
         self._last_plan: QuorumPlan | None = None
@@ -345,6 +346,7 @@ class BatchCoordinator:
         try:
             route_flags = ticket = 0
             if self._admit(pending, source):
+                # These are the buckets that are paused, or have a conflict resolver.
                 if self._store.buckets.slow_path_only:
                     refusals.leave_slow_path_buckets(pending.batch, source == _CLIENT)
                 route_flags = self.route(pending, source)
@@ -354,11 +356,12 @@ class BatchCoordinator:
                     and not self.may_forward_contexts()
                 ):
                     context_routing.withhold_contexts(pending.batch)
-                # A former coordinator may still be updating these keys, and will ask for conflicts.
+                # A former coordinator may still be updating these keys, and will ask for conflicts. Plain
+                # reads cause none: its update is not acknowledged yet, so it can be ordered after them.
                 if pending.batch.writes and self.touched.is_recording:
                     self.touched.log_batch(pending.batch)
                 ticket = self._apply(pending, source)
-            # This also delivers the results of a batch that was not admitted.
+            # A batch that was not admitted has only the place END. This delivers it, and no sub-batch runs.
             self.send(pending, ticket)
             # Sub-batches run last, because they may finish at once and append to the results of ``_apply``.
             if route_flags & _HAS_FALLBACKS and pending.batch.has_place(columns.FALLBACK):
@@ -372,7 +375,7 @@ class BatchCoordinator:
         """Check for overload, and read the batch's version sets from the local replica.
 
         Returns:
-            False if all operations were rejected, or were left to the slow path.
+            False if all operations have ended: they were rejected, or were left to the slow path.
         """
         batch = pending.batch
         if (overload := self.overload()) is not None:
@@ -383,7 +386,7 @@ class BatchCoordinator:
         except SadikError:
             # A new bucket cannot be persisted, for example on a full disk. On the slow path, each write gets
             # its own error, and the reads still succeed.
-            refusals.leave_to_slow_path(batch, 0)
+            refusals.leave_to_slow_path(batch, first=0)
             return False
         cold_reads = self._store.cold_reads
         # While ``defers`` is set, a read of a cold record raises ``ColdRead`` instead of blocking.
@@ -398,7 +401,7 @@ class BatchCoordinator:
         pending.stored = stored
         # The engine reads a limited number of bytes at once, so it may have skipped the last operations.
         if stored.taken < batch.count:
-            refusals.leave_to_slow_path(batch, stored.taken)
+            refusals.leave_to_slow_path(batch, first=stored.taken)
         return True
 
     def _read_warm(self, pending: PendingBatch, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
@@ -429,9 +432,10 @@ class BatchCoordinator:
             # the batch by this field.
             pending.routes = self.routes
         if route_flags & _REFUSED:
-            refused = refusals.set_refusal_errors(
-                pending.batch, self.routes, options, self.health, source == _CLIENT
-            )
+            # Only a client's operations can be relayed. A forwarded one gets an error for its sender.
+            if source == _CLIENT:
+                refusals.leave_relayed(pending.batch, self.routes)
+            refused = set_refusal_errors(pending.batch, self.routes, options, self.health)
             self._instruments.refused.value += refused
         return route_flags
 
@@ -447,7 +451,9 @@ class BatchCoordinator:
             # There are no direct reads here, because they would override the preferred coordinators.
             return self._route_by_preference(pending, span, plan, puts_prefer_replica)
         route_flags = plan.route(pending, span.first, span.stop, table, source)
-        # Some reads that would be forwarded are cheaper to coordinate here (``reads/direct_reads.py``).
+        # Some reads that would be forwarded are cheaper to coordinate here (``reads/direct_reads.py``). Not
+        # across sites, where each replica would send its whole record, and only with the bucket's quorums,
+        # for which ``Routes.direct_partitions`` is computed.
         if (
             source == _CLIENT
             and not route_flags & _CROSS_SITE
@@ -463,7 +469,7 @@ class BatchCoordinator:
     def _route_by_preference(
         self, pending: PendingBatch, span: BatchSpan, plan: QuorumPlan, puts_prefer_replica: bool
     ) -> int:
-        """Route a span of clients in ranges, each with the table that a policy or a put's context prefers."""
+        """Route a span in ranges, each with the table that a policy or a put's context prefers."""
         ranges = [(span.first, span.stop, plan.table)]
         if self.quorums.selector is not None:
             ranges = [*self.quorums.selector.tables(pending, span, plan.table)]
@@ -495,10 +501,16 @@ class BatchCoordinator:
         """Apply a batch to the local replica, and return the ticket of its write, or 0 if none."""
         if pending.stored is None or not pending.batch.has_place(_HERE):
             return 0
-        if not self._has_replicas:
+        if self.is_alone:
+            # The local copy is the only one, so all operations run.
             stage = NO_QUORUM_READ
+        elif source == _ASKED:
+            # The local copy includes the replies of a quorum. All operations run, and updates are backdated.
+            stage = AFTER_QUORUM_READ
         else:
-            stage = AFTER_QUORUM_READ if source == _ASKED else BEFORE_QUORUM_READ
+            # Routing has given the updates ASKING. The kernel adds the operations that would create a
+            # collection, and the later ones on their keys, because other replicas may have a value there.
+            stage = BEFORE_QUORUM_READ
         try:
             ticket = self._store.apply(pending.batch, pending.stored, stage)
         except StorageError as error:

@@ -76,5 +76,5 @@ def withhold_contexts(batch: columns.Batch) -> None:
     """
     for index in range(batch.count):
         if batch.kinds[index] & columns.CONTEXTS and batch.routing[index] == columns.OTHER:
-            refusals.leave_to_slow_path(batch, index)
+            refusals.leave_to_slow_path(batch, first=index)
             return

@@ -34,7 +34,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import encode_failures, leave_to_slow_path
+from sadik.node.coordinator.quorum_errors import encode_failures
+from sadik.node.coordinator.refusals import leave_to_slow_path
 from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import unpack_quorums

@@ -85,14 +85,14 @@ class PendingBatch:
     | the retry of misrouted operations | ``_take_failures`` | ``_retry_misrouted`` |
     | the recreation of collections | ``_recreate_collections`` | there |
 
-    Code that sends several shares also adds 1 around a step that may finish at once (``quorum_tracker.py``).
+    Code that sends several shares holds one extra count meanwhile, so that the batch is not released early.
 
     Attributes:
         stops: The exclusive end index of each run.
         tally: The kernel that routes the operations and counts their replies.
         started_ns, deadline_ns: Monotonic times.
         options: The quorums and timeout of the request. None uses the buckets' properties.
-        is_sub_batch: The results are copied into the parent, and only that retries misrouted operations.
+        is_sub_batch: The results are copied into the parent. A sub-batch retries no misrouted operations.
         is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
         is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
         are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
@@ -102,8 +102,8 @@ class PendingBatch:
         stored: The local version sets before the batch, one per operation (``before``). None until they are
             read. If the batch only writes, it is reset to None after sending, because only reads need it.
         applied_at: The wall time, as a timestamp, at which the local replica ran the batch or its direct
-            reads began. Read repair uses it to tell earlier writes from later ones. It is 0 otherwise, as for
-            the quorum read of an update.
+            reads began. Read repair uses it to tell earlier writes from later ones. It is 0 otherwise: for
+            the quorum read of an update, and at a fallback.
         deferred: Hedged reads that have not been sent yet.
         direct_reads: By index of a direct read, the first version set that a replica sent. None if the batch
             has no direct reads.
@@ -167,7 +167,8 @@ class PendingBatch:
     def before(self, index: int) -> bytes:
         """Return the local version set at an operation's address, as it was before the batch.
 
-        Replicas compare their version sets with this one. It is ``b""`` if it is absent or unreadable.
+        Replicas compare their version sets with this one. It is ``b""`` if it is absent or unreadable, and
+        if ``stored`` is None.
 
         For a direct read, it is the first replica's version set.
         """

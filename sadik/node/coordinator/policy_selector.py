@@ -1,7 +1,7 @@
 """Applies a ``ReplicaSelection`` policy to a node's batches. Without a policy, none of this code runs.
 
 The policy's ranking of peers becomes a routing table for the quorum kernel (``BatchCoordinator.route``). Its
-hedge delays are scheduled on one shared timer (``QuorumTracker``). A *hedge* repeats a slow read at other
+hedge delays are scheduled on one timer, which all batches share. A *hedge* repeats a slow read at other
 replicas. Default delays need no timer, because the coordinator's tick checks them.
 
 A policy is user code (``quorums/selection_policy.py``), so all calls go through a ``PolicyGuard``, which

@@ -37,7 +37,7 @@ class BucketProtocol:
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
         """Run some operations here, and pass their results to ``BatchCoordinator.take_local_answers``.
 
-        Add 1 to ``pending.outstanding`` for each such call, which subtracts it again.
+        Add 1 to ``pending.outstanding`` for each such call. ``QuorumTracker.take_answers`` subtracts it.
 
         Args:
             index: The indices of the operations, as packed int32.

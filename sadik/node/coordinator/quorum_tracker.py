@@ -24,9 +24,9 @@ is the tuple (kind, node number, replaced, quorum mask, index):
 | MISSING | none | is down and has no fallback, so it gets hints | |
 | DISK | none | is this node, whose write awaits an fsync | |
 
-Spare replicas are queried only if the near primaries are too few, or do not reply in time. Writes to another
-site may travel through a relay, as SPREAD (``relays.py``). A request with its own quorums is forwarded as
-FORWARD_QUORUMS.
+The *near* replicas of a read are those in the nearest sites that make a quorum. Spare replicas are queried
+only if these are too few, or do not reply in time. Writes to another site may travel through a relay, as
+SPREAD (``relays.py``). A request with its own quorums is forwarded as FORWARD_QUORUMS.
 
 States. An operation is *decided* once it has its quorum, or can no longer reach it. A *run* is the
 consecutive operations of one client.
@@ -47,6 +47,7 @@ Invariants:
   ``misrouted``, and other unfinished work such as sub-batches. The batch is not released while it is above 0.
 - Code that may complete a request synchronously adds 1 for its own duration. Suppose that a hedge goes to two
   nodes, and the first send fails at once. The count would reach 0, and release the batch before the second.
+  ``send`` need not, because a batch is released only from ``in_flight``, which it enters after sending.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
 - A write that misses its quorum is not rolled back. Its client learns that it may have been applied.
 
@@ -71,7 +72,7 @@ from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, StorageFailed
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, replica
-from sadik.node.coordinator import refusals
+from sadik.node.coordinator import quorum_errors, refusals
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.pending_batch import NEVER_NS, DeferredReads, PendingBatch, ReplicaRequest
 from sadik.node.coordinator.policy_selector import PolicySelector
@@ -442,7 +443,7 @@ class QuorumTracker:
         # The statuses above KNOWN are rejections.
         is_stored = np.frombuffer(payload, np.uint8) <= replica.KNOWN
         if not is_stored.all():
-            pending.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
+            pending.reasons.append(quorum_errors.refusal_reason(node, max(payload), self._health))
             rejected = np.frombuffer(request.index, np.int32)[~is_stored].tobytes()
             # If a fallback has rejected them, the hints are for the primary that it replaces.
             self._missed.store_hints(pending, request.owner or node, rejected)
@@ -481,7 +482,10 @@ class QuorumTracker:
                 self.unanswered.fail_forward(request, str(error))
 
     def take_answers(self, pending: PendingBatch, node: NodeId, index: bytes, payload: bytes) -> None:
-        """Copy the results from the operations' coordinator into the batch, and mark them as decided."""
+        """Copy the results from the operations' coordinator into the batch, and mark them as decided.
+
+        The caller must hold one count of ``pending.outstanding``, which this releases.
+        """
         # A read that was hedged meanwhile is decided already, and must not be overwritten.
         wanted = pending.tally.undecided(index)
         if failures := packets.take_answers(pending.batch, index, payload, wanted):
@@ -498,7 +502,7 @@ class QuorumTracker:
         tick. A *sub-batch* is a part of another batch that runs separately, such as that retry
         (``batches.py``). It passes the error on to its parent instead, which retries them.
         """
-        misrouted = refusals.set_forwarded_errors(pending.batch, index, wanted, failures, node)
+        misrouted = quorum_errors.set_forwarded_errors(pending.batch, index, wanted, failures, node)
         if node != self._node:
             refusals.retry_elsewhere(pending.batch, index, self.routes, node)
         if not misrouted or pending.is_sub_batch:
@@ -517,7 +521,8 @@ class QuorumTracker:
         pending = request.pending
         pending.outstanding -= 1
         runs = pending.tally.settle(request.index, request.quorum_mask, counts_for)
-        # A near replica has failed, so there is no point in waiting for the hedge delay.
+        # A near replica has failed, so there is no point in waiting for the hedge delay. If it fails during
+        # ``send``, nothing is deferred yet. The hedge then waits for that delay, or for the other replies.
         if counts_for is not None and pending.deferred is not None and 0 in counts_for:
             self.send_deferred_reads(pending)
         self.decide(pending, runs)
@@ -548,7 +553,7 @@ class QuorumTracker:
         if pending.direct_reads is not None:
             self.differences.answer_direct(pending, runs)
         if missed:
-            refusals.set_quorum_errors(pending, self.view, runs)
+            quorum_errors.set_quorum_errors(pending, self.view, runs)
         # Some replica had newer data. If a collection must be recreated first, the runs return here later.
         # No client sees the reads of an internal batch, such as an update's quorum read, so they are skipped.
         if (

@@ -17,7 +17,13 @@ Terms:
 - The *serving site* of a partition runs all its commands, for a bucket with ``w=local`` or a ``home``. It is
   a *fallback site* if it serves in place of a site that is down, until a *failback* returns the keys. This
   node's site has the number 0.
-- A *witness* is a remote replica that votes in the local quorum of a site with an even number of replicas.
+- A *site quorum* is ``local`` or ``each``, a majority in one site or in all. A site's *group* is the
+  primaries that normally vote in its ``local`` quorum: its own, and a remote *witness* if their number is
+  even. The quorum is *sloppy* if too few of them are up, so that others vote (``quorums/site_quorums.py``).
+- *Ranks* order the sites, lowest first, with one entry per node. ``rule.ranks`` say which site serves a
+  bucket, and ``site_ranks()`` are by distance. A *ranking* is unrelated: the nodes that a policy prefers.
+- To *write back* is to replicate what a command has read before answering it. A bucket needs that if two of
+  its read quorums may be disjoint, as with R=1 and W=N (``QuorumSizes.needs_write_back``).
 - During rebalancing a partition has two *sides*: its current replicas, and the next ones (``Targets.also``).
 
 Nodes that are not fully usable:
@@ -105,6 +111,8 @@ class Routes:
     ``site_routes`` serve those with ``w=local``, on which only the nodes of one site agree. Both have their
     own ``inputs``, demotions and caches, and all fields are valid in both unless stated below. A method that
     takes a bucket may be called on the published one: it picks the instance with ``for_bucket``.
+    ``reachable`` and ``direct_partitions`` need not. For ``w=local`` they use only the view and
+    ``refilling``, which both instances share (``takeover/publishing.py``).
 
     Tables are cached for the life of an instance, so a cache key must have all that its value takes from the
     bucket. The rules stand for its N (``targets``) and its routing mode:
@@ -146,13 +154,14 @@ class Routes:
     site_routes: Routes | None = None
     responsive: frozenset[NodeId] = frozenset()
     has_run_anti_entropy: bool = False
-    _serving: dict[object, ServingSites] = field(default_factory=dict, compare=False)
-    _update_coordinators: dict[object, UpdateCoordinators] = field(default_factory=dict, compare=False)
-    _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
-    _for_clients: dict[RoutingRule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
-    _direct: dict[tuple[object, ...], bytes] = field(
-        default_factory=dict, init=False, compare=False, repr=False
+    # With ``init=False``, a copy from ``dataclasses.replace`` starts with empty caches.
+    _serving: dict[object, ServingSites] = field(default_factory=dict, init=False, compare=False)
+    _update_coordinators: dict[object, UpdateCoordinators] = field(
+        default_factory=dict, init=False, compare=False
     )
+    _tables: dict[object, quorum.Table] = field(default_factory=dict, init=False, compare=False)
+    _for_clients: dict[RoutingRule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
+    _direct: dict[object, bytes] = field(default_factory=dict, init=False, compare=False, repr=False)
 
     @property
     def view(self) -> View:
@@ -180,7 +189,7 @@ class Routes:
         return routes.avoided | routes.inputs.failbacks.get(bucket.name, FailbackState()).bypassed
 
     def relay_sites(self) -> list[int]:
-        """Return each node's site for ``selection.by_relay``. Demoted nodes get 0, so they relay nothing."""
+        """Return each node's site for ``selection.by_relay``. Avoided nodes get 0, so they relay nothing."""
         avoided, view = self.avoided | (self.site_routes or self).avoided, self.view
         return [0 if node in avoided else site for node, site in zip(view.nodes, view.sites, strict=True)]
 
@@ -191,11 +200,13 @@ class Routes:
         cap keeps reads available. The processes of one node count once, because they hold only one replica of
         a key.
         """
-        # A negative R is a site quorum. In a single site that is a majority. With several sites it is left as
-        # it is, and ``site_quorums.local_quorums`` deals with the refilling nodes.
-        if not self.refilling or (sizes.r < 0 and len(self.view.site_names) > 1):
+        if not self.refilling:
             return sizes
-        r = sizes.r if sizes.r >= 0 else n // 2 + 1
+        if sizes.is_site_read and len(self.view.site_names) > 1:
+            # ``site_quorums.local_quorums`` deals with the refilling nodes.
+            return sizes
+        # In a single site, a site quorum is a majority.
+        r = n // 2 + 1 if sizes.is_site_read else sizes.r
         return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
     def _rules(self, bucket: Bucket) -> tuple[RoutingRule, ...]:
@@ -213,15 +224,15 @@ class Routes:
             self._serving[key] = self._serving_by(*key)
         return self._serving[key]
 
-    def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
-        """Compute ``serving``. ``reads_majority`` is True for a bucket with the default R."""
+    def _serving_by(self, rule: RoutingRule, has_default_r: bool) -> ServingSites:
+        """Compute ``serving``. The default R is a majority."""
         sites_by_side = [self._sites_of(rule, side) for side in _sides(rule.targets)]
         quorums = [
             self._write_quorums(rule, side, sites)
             for side, sites in zip(_sides(rule.targets), sites_by_side, strict=True)
         ]
         sites, current = sites_by_side[0], quorums[0]
-        is_relayed = self._relayed_partitions(rule, reads_majority, sites, quorums)
+        is_relayed = self._relayed_partitions(rule, has_default_r, sites, quorums)
         if not rule.has_serving_site:
             return ServingSites(None, quorums, is_relayed, reads=current)
         reads, needs_anti_entropy = self._read_quorums(rule, sites, current)
@@ -246,12 +257,19 @@ class Routes:
         return local
 
     def _relayed_partitions(
-        self, rule: RoutingRule, reads_majority: bool, sites: Integers, quorums: list[LocalQuorums]
+        self, rule: RoutingRule, has_default_r: bool, sites: Integers, quorums: list[LocalQuorums]
     ) -> Mask:
         """Return the partitions whose commands a peer must run, because this node lacks links.
 
         Only quorums of primaries are sure to intersect. If another node voted in place of an indirect
         primary, that sloppy quorum would miss the writes that the primary takes for other coordinators.
+
+        | bucket | a partition is relayed if |
+        |---|---|
+        | ``w=local`` | its quorum is sloppy, and a primary of its group is indirect |
+        | another W, default R | a primary is indirect, and no majority is linked (``_lacks_majority``) |
+        | another W, explicit R | never for its quorum, even if R is a majority: it accepts sloppy quorums |
+        | any with a serving site | also if no primary of that site is linked |
         """
         targets = rule.targets
         is_relayed = np.zeros(len(sites), np.bool_)
@@ -259,11 +277,10 @@ class Routes:
             for side, local in zip(_sides(targets), quorums, strict=True):
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
-        elif reads_majority:
+        elif has_default_r:
             is_relayed |= self._lacks_majority(targets)
         if rule.has_serving_site:
-            # This node may have no link to any primary in the serving site.
-            is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites)) != sites
+            is_relayed |= _lacks_linked_primary(targets, sites)
         return is_relayed
 
     def _read_quorums(
@@ -306,7 +323,11 @@ class Routes:
         return np.where(serving.is_relayed, np.uint16(NO_NODE), chosen)
 
     def client_replicas(self, bucket: Bucket) -> list[list[int]]:
-        """Return the nodes that this site's clients should contact, numbered as in the layout for reads."""
+        """Return for each partition the nodes that this site's clients should contact, best first.
+
+        Clients know only the layout that serves reads, so these are indices into ``layout.reading.names``,
+        and not the view's node numbers.
+        """
         view, routes = self.view, self.for_bucket(bucket)
         if (rule := routes.inputs.rule(bucket)) not in routes._for_clients:
             first, serving = self.update_coordinators(bucket).chosen, self.serving(bucket)
@@ -318,7 +339,11 @@ class Routes:
         return routes._for_clients[rule]
 
     def update_coordinators(self, bucket: Bucket) -> UpdateCoordinators:
-        """Return a bucket's update coordinators. With ``updates=anywhere``, only pops use them."""
+        """Return a bucket's update coordinators.
+
+        A bucket with ``updates=anywhere`` has them too, because commands that pop elements, such as LPOP,
+        need one coordinator in every bucket (``features/transactions/routes.py``).
+        """
         if (routes := self.for_bucket(bucket)) is not self:
             return routes.update_coordinators(bucket)
         rules = self._rules(bucket)
@@ -399,16 +424,15 @@ class Routes:
         key = self._rules(bucket), properties.r, properties.w, properties.pr
         if key not in self._direct:
             targets = view.targets(properties.n, bucket.name)
-            r, w, pr, _ = quorum_sizes_of(properties, None, targets.n)
+            sizes = quorum_sizes_of(properties, None, targets.n)
             # Unless R and W overlap, only the usual coordinator is sure to have this node's earlier writes.
-            # If both are negative, both are site quorums.
-            intersects = (r > 1 and r + w > targets.n) or max(r, w) < 0
+            are_site_quorums = sizes.is_site_read and sizes.is_site_write
+            intersects = are_site_quorums or (sizes.r > 1 and sizes.r + sizes.w > targets.n)
+            # The quorum must need no fallback. A site quorum has no fixed size, so it needs all primaries.
+            live_needed = targets.n if sizes.is_site_read else max(sizes.r, sizes.pr)
             live = (self.reachable(bucket, targets) == targets.primaries).sum(axis=1)
-            # This node must not be a primary, and the quorum must need no fallback. A site quorum has no
-            # fixed size, so it needs all primaries to be up.
-            is_direct = (targets.primaries != view.me).all(axis=1) & (
-                live >= (max(r, pr) if r > 0 else targets.n)
-            )
+            is_foreign = (targets.primaries != view.me).all(axis=1)
+            is_direct = is_foreign & (live >= live_needed)
             self._direct[key] = is_direct.tobytes() if intersects else b""
         return self._direct[key]
 
@@ -458,12 +482,22 @@ class Routes:
         targets = rule.targets
         writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
         if writes_back or (serving is not None and serving.needs_anti_entropy):
-            # Only handlers write back, and give every update its own read quorum.
+            # The fast path cannot write back. Nor can it give each update a read quorum in all sites, which a
+            # fallback site needs until it has run anti-entropy. Handlers do both.
             return np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
+        # Any replica may coordinate, or this node is the whole cluster.
         if rule.is_anywhere or self.view.alone:
             return None
         chosen, waits, _ = self.update_coordinators(bucket)
         return np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
+
+
+def _lacks_linked_primary(targets: Targets, sites: Integers) -> Mask:
+    """Return the partitions in whose serving site no primary is up, as this node sees it."""
+    # ``selection.coordinators`` chooses a node of another site only then.
+    chosen = selection.coordinators(targets, sites=sites)
+    is_elsewhere: Mask = selection.sites_of(targets, chosen) != sites
+    return is_elsewhere
 
 
 def _sides(targets: Targets) -> list[Targets]:

@@ -4,7 +4,7 @@ Any replica can coordinate a read or a blind write. An *update* (read-modify-wri
 because clients act on its result: a client that gets 1 from INCR sets the expiry, and one that gets 0 from
 SETNX does not hold the lock. So all nodes send a key's updates to its first primary that is not demoted,
 which serializes them. With ``updates=one``, one node gets the updates of all keys, as long as each node holds
-all keys. ``RoutingInputs._best`` has the whole order of preference, with sites and broken links.
+all keys. ``RoutingInputs._choose`` has the whole order of preference, with sites and broken links.
 
 In a cluster with several sites, two bucket properties tie all commands on a key to one site:
 
@@ -21,7 +21,7 @@ partition, and hold node numbers (``members/view.py``).
 Invariant: nodes with the same knowledge of the cluster choose the same primary for a key. So the choice must
 not depend on a node's own measurements or links, or on a replica selection policy. The exception is
 ``w=local`` without a home, where only the nodes of one site choose alike. ``RoutingInputs`` says how each
-input gets to be the same.
+input gets to be the same. If no primary is running, the choice of a fallback does depend on a node's links.
 """
 
 from __future__ import annotations
@@ -143,6 +143,8 @@ class RoutingInputs(NamedTuple):
 
     The last row is each node's own view of its links. It also splits the demoted nodes into ``demoted`` and
     ``topology.demoted``, of which again only the union is used. A new input must fit one of these rows.
+    ``Topology.links`` omits the ``missing`` nodes. But rule 3 of ``_choose`` counts links only if all
+    candidates are demoted, and a missing node is not.
 
     Attributes:
         demoted: The demoted nodes that are up. They coordinate only keys with no other primary left.
@@ -182,7 +184,7 @@ class RoutingInputs(NamedTuple):
         # Treat all nodes as one preference list, which starts at a position that the bucket's name picks.
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
         order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
-        sole_coordinator = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
+        sole_coordinator = int(self._choose(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
         return rule._replace(sole_coordinator=None if sole_coordinator == NO_NODE else sole_coordinator)
 
     def site_ranks(self, home: str = "") -> tuple[int, ...]:
@@ -198,7 +200,7 @@ class RoutingInputs(NamedTuple):
         otherwise = selection.coordinators(rule.targets)
         if rule.sole_coordinator is not None:
             return np.full_like(otherwise, rule.sole_coordinator)
-        return self._best(rule.targets.primaries, rule, otherwise)
+        return self._choose(rule.targets.primaries, rule, otherwise)
 
     def primaries_to_mark_stale(self, rule: RoutingRule) -> frozenset[NodeId]:
         """Return the down or unfit primaries whose keys a later site serves.
@@ -231,7 +233,7 @@ class RoutingInputs(NamedTuple):
         """Return these inputs restricted to the nodes that this node has a direct link to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
-    def _best(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
+    def _choose(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
         """Choose a coordinator from each row of ``candidates``, or ``otherwise`` if none is running.
 
         Each rule decides among the running candidates that the rules before it have left:

@@ -3,8 +3,9 @@
 Nodes exchange *takeover views*, which say who is demoted (``node/takeover``). A peer *lags* while it has not
 confirmed this node's current view. It may have been demoted without knowing it, and may still be coordinating
 updates. Once it learns of its demotion, it sends CONFLICTS with the keys of its updates in flight, and
-acknowledges only those that no other primary has read or updated meanwhile (``node/takeover/conflicts.py``).
-``TouchedKeys`` provides the answer.
+acknowledges only those that no other primary has used meanwhile (``node/takeover/conflicts.py``).
+``TouchedKeys`` provides the answer. It logs the keys of updates, and of batches with writes. Plain reads are
+no conflict, because an update that is not acknowledged yet can be ordered after them.
 
 This module is compiled (``touched.pxd``).
 """
@@ -49,7 +50,8 @@ class TouchedKeys:
     """A log of the keys that this node may have used without seeing a former coordinator's last updates.
 
     Attributes:
-        is_recording: Some peer lags, so the request path must log its keys.
+        is_recording: The request path must log its keys, because some peer lags. It is also False once the
+            log has overflowed. Such a peer is then told that all its keys conflict, and acknowledges none.
     """
 
     def __init__(self) -> None:

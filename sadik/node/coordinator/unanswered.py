@@ -37,6 +37,7 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
+from sadik.node.health import NOTHING_WAS_READ
 
 if TYPE_CHECKING:
     from sadik.node.coordinator.quorum_tracker import QuorumTracker, Replies
@@ -132,6 +133,7 @@ class UnansweredRequests:
     def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
         """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
         timeout_ns = self._quorums.forward_hedge.timeout_ns
+        # A request that a callback removes meanwhile is harmless: only its undecided reads are hedged.
         for number, request in [pair for pair in self._requests.items() if pair[1].kind == quorum.FORWARD]:
             if number not in scheduled and now_ns - request.sent_ns > timeout_ns(request.node):
                 self.hedge_forwarded_reads(request)
@@ -160,7 +162,7 @@ class UnansweredRequests:
         text = f"node {node}: {reason}"
         # A second coordinator might apply a write twice, so its outcome stays unknown.
         outcome_unknown = Unavailable(f"{text}; may have been applied", maybe_applied=True)
-        read_failed = Unavailable(f"{text}; nothing was read")
+        read_failed = Unavailable(f"{text}; {NOTHING_WAS_READ}")
         if not sent:
             outcome_unknown = read_failed = Overloaded(f"{text}; nothing was done")
         undecided = np.frombuffer(pending.tally.undecided(index), np.bool_)

@@ -217,7 +217,7 @@ class Updates:
         """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
-        # If reads have failed, the last branch reports their errors, which say more than a timeout.
+        # Failed reads say more than a timeout. The last branch reports them, unless a handler retries.
         if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
             # With this ending, no other replica retries the operations, whose time is up.
             batches.refuse(part, Unavailable(f"{_TIMED_OUT}; {NOTHING_WAS_READ}"))

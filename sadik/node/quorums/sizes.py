@@ -23,6 +23,15 @@ class QuorumSizes(NamedTuple):
     pw: int
 
     @property
+    def is_site_read(self) -> bool:
+        """R is ``local`` or ``each``, and not a number of replies."""
+        return self.r < 0
+
+    @property
+    def is_site_write(self) -> bool:
+        return self.w < 0
+
+    @property
     def acknowledged_min(self) -> int:
         """A lower bound on the replicas that have an acknowledged write. A site quorum counts as only 1."""
         return max(self.w, self.pw, 1)

@@ -13,7 +13,7 @@ from tests.frames import module_of
 from tests.node.cluster import Cluster, run
 
 COMPILED_WAY = (
-    *("node/coordinator/batches", "node/coordinator/refusals"),
+    *("node/coordinator/batches", "node/coordinator/refusals", "node/coordinator/quorum_errors"),
     *("node/coordinator/differences", "node/coordinator/unanswered", "node/hinted_reads"),
     *("node/vnode", "node/replica", "api/resp/batcher", "storage/log_engine", "comms/peers"),
 )

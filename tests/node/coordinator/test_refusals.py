@@ -9,7 +9,8 @@ import pytest
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
-from sadik.node.coordinator.refusals import leave_slow_path_buckets, set_refusal_errors
+from sadik.node.coordinator.quorum_errors import set_refusal_errors
+from sadik.node.coordinator.refusals import leave_slow_path_buckets
 from sadik.node.coordinator.writes import encode_put
 from tests.node.cluster import GET, SET, Cluster, run
 from tests.node.store import flight_of
@@ -98,7 +99,7 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
             coordinator.health.write_error = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
-            set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health, False)
+            set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health)
             assert isinstance(batch.errors[0], error)
 
     run(scenario())

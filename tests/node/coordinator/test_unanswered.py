@@ -10,7 +10,7 @@ from sadik.comms.transport import Frame
 from sadik.errors import Misrouted, Overloaded
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
-from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.coordinator.quorum_errors import encode_failures
 from sadik.node.data.batch_store import NO_MEMORY
 from sadik.node.quorums.options import RequestOptions
 from tests.node.coordinator.scripted_peers import LAYOUT, THREE_SITES, Scripted, batch_of, key_elsewhere

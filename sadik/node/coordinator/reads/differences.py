@@ -93,6 +93,7 @@ class DivergentReads:
             One byte per read, which is 0 if the reply does not count towards its quorum. None if the reply
             counts for all reads.
         """
+        # ``request.index`` has the indices of the reads as packed int32.
         pending, count = request.pending, len(request.index) // 4
         try:
             differences = packets.decode_differences(payload, count) if payload else []
@@ -106,7 +107,7 @@ class DivergentReads:
         if not differences:
             return None
         # An earlier batch may have written a key here, and that write may still be on its way to the replica.
-        # A replica that lacks only this node's writes from this timestamp on needs no repair.
+        # A replica that lacks only this node's writes from ``in_flight_since`` on needs no repair.
         in_flight_since = self._in_flight_before(pending, in_flight)
         counts_for = merge_differences(
             pending, request.node, request.index, differences, self._store, self._instruments, in_flight_since
@@ -139,15 +140,15 @@ class DivergentReads:
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, pending.merged[source])
 
-    def _in_flight_before(self, pending: PendingBatch, in_flight: Collection[PendingBatch]) -> int:
-        """Return the start of the oldest earlier batch in flight with writes, as a timestamp; 0 if none.
+    def _in_flight_before(self, pending: PendingBatch, in_flight: Collection[PendingBatch]) -> int | None:
+        """Return the start of the oldest earlier batch in flight with writes, as a timestamp, or None.
 
         A backdated update may lie below it. A replica that lacks only such a write is repaired needlessly.
         """
         earlier = takewhile(lambda other: other is not pending, in_flight)
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
-            return 0
+            return None
         # Convert the batch's monotonic start to wall time. One more millisecond makes up for the rounding.
         return timestamp_at(
             self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1

@@ -2,7 +2,8 @@
 
 A forwarded batch is split among many coordinators, each of which then queries every other node. Querying the
 replicas directly takes only one message per node. But each replica must then send its whole record instead of
-confirming a fingerprint, so this is done only for small records, and within one site.
+confirming a fingerprint, so this is done only for small records. The caller in ``batches.py`` also requires
+that no quorum needs another site.
 
 The steps are:
 
@@ -132,6 +133,8 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
 
     A reply lists only the reads for which the replica differs from the fingerprint that it was sent.
 
+    Args:
+        index: The indices of the reads that the replica was sent, as packed int32.
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
     """
@@ -172,7 +175,7 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
         else:
             chosen += direct
     if chosen:
-        # Run the reads as a sub-batch on the bases version sets, as if these were stored here.
+        # Run the reads as a sub-batch on the base version sets, as if these were stored here.
         index = array("i", chosen).tobytes()
         sub_batch = batch.pick(index)
         # The kernel needs a batch that has its result columns (``link``), and each bucket's flush timestamp

@@ -11,6 +11,8 @@ A command becomes a fixed sequence of operations (``csrc/redis/resp_fast_path.px
 | command | operations on the key | then, for each key or element |
 |---|---|---|
 | GET, EXISTS | | GET or LOOK |
+| a get with a context | | CONTEXT_GET |
+| SET | | SET, without a read |
 | INCR | | ADD, GET |
 | DEL | | LOOK, DELETE |
 | HGET, HEXISTS | KEY | GET or LOOK |
@@ -20,8 +22,11 @@ A command becomes a fixed sequence of operations (``csrc/redis/resp_fast_path.px
 
 ADD increments a counter, and LOOK reads a value's expiry and length. KEY reads a collection's key, whose
 ``cleared_at`` timestamp hides older elements, and MAKE creates the collection if KEY found none. The code
-relies on two facts of this table: every ADD is directly followed by the GET of its record, and the latest KEY
-before an element's read is that of its collection. A status up to NOTHING means that an operation has run.
+finds the operations of one command by their positions, so it relies on these facts of the table:
+
+- An ADD is directly followed by the GET of its record, and a MAKE directly follows its KEY.
+- A DELETE, or the SET of an element, directly follows the LOOK of its record.
+- The latest KEY before an element's read is that of its collection.
 
 The merge may show that a write was *ineffective*:
 
@@ -29,8 +34,16 @@ The merge may show that a write was *ineffective*:
 - An increment went to a counter that other replicas know to be deleted or expired, or to a non-numeric value.
 - An element is older than a delete of its key that only other replicas had.
 
-The command of such a write gets the status AGAIN, so that its handler reruns it. So do the run's later
-commands on the same record, to keep their order.
+A handler then repeats the command. It also repeats the run's later commands on the same record, to keep their
+order, and reads whose reply only a handler can build. The statuses tell it what to do
+(``UnfinishedRun`` in ``api/resp/batching/slow_path.py``):
+
+| the command's write | read | write | the handler |
+|---|---|---|---|
+| none | AGAIN | | repeats the read |
+| an ADD that is in the merged sum | AGAIN | stays OK | increments by 0, which only reads the sum |
+| any other ADD, or a SET | AGAIN | AGAIN | repeats both |
+| a DELETE | AGAIN | stays | repeats both. If it fails after a tombstone was stored, the outcome is unknown |
 
 Invariant: an increment that is part of the merged sum never runs twice. A SET or DELETE may, which is
 harmless: all of a batch's writes to one record here are of one kind, so repeating them in order gives the
@@ -65,7 +78,7 @@ def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms:
     """Return the KEY operations that precede writes to a collection which other replicas know as deleted.
 
     Locally, such a KEY has found the collection (OK), so its MAKE did nothing (NOTHING). The written elements
-    become visible only once the collection is created again.
+    become visible only once the collection is created again, which the caller then does.
     """
     batch, decided = pending.batch, [pending.operations(run) for run in runs]
     return [
@@ -78,10 +91,12 @@ def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms:
     ]
 
 
-def answer_from_merged(
-    pending: PendingBatch, runs: Iterable[int], now_ms: int, run_context: RunContext
-) -> None:
-    """Recompute the results of the reads in some runs from the merged version sets."""
+def answer_from_merged(pending: PendingBatch, runs: Iterable[int], now_ms: int, execute: RunContext) -> None:
+    """Recompute the results of the reads in some runs from the merged version sets.
+
+    Args:
+        execute: ``ContextOperations.run``, which executes one operation that has a causal context.
+    """
     batch = pending.batch
     # The first bytes of a digest are common to a key and its elements. A newer key can hide an element on
     # which all replicas agree, so all reads under the key are recomputed.
@@ -113,12 +128,13 @@ def answer_from_merged(
             elif digest in rewritten:
                 batch.answer(i, columns.AGAIN)
             else:
-                _answer_context_get(pending, i, now_ms, run_context)
+                _answer_context_get(pending, i, now_ms, execute)
 
 
-def _answer_context_get(pending: PendingBatch, i: int, now_ms: int, run_context: RunContext) -> None:
-    """Rerun a get with a causal context, which needs no writer, on the merged version set."""
-    outcome = run_context(None, pending.batch, now_ms, i, _visible_set(pending, i))
+def _answer_context_get(pending: PendingBatch, i: int, now_ms: int, execute: RunContext) -> None:
+    """Rerun a get with a causal context on the merged version set."""
+    # The first argument issues the dots of puts, so a get needs none.
+    outcome = execute(None, pending.batch, now_ms, i, _visible_set(pending, i))
     if outcome is None:
         pending.batch.answer(i, columns.AGAIN)
     else:
@@ -143,7 +159,7 @@ class _Read:
         self._collection_kind = element[0] if element else 0
         self._key = key
         self._is_collection_gone = self.is_element and key.kind != self._collection_kind
-        self._may_be_hidden = self.is_element and key_at in pending.merged
+        self._has_newer_key = self.is_element and key_at in pending.merged
         self._hidden_through = key.cleared_at if self.is_element else pending.bucket(i).flushed_at
         self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, self.is_element)
         self._write = _write_of_command(batch, i, is_element=self.is_element)
@@ -214,6 +230,7 @@ class _Read:
         if self._collection_kind != typed.HASH and not are_updates_anywhere(pending.bucket(i).properties):
             # One node coordinates all such writes, so any other write came first, whatever its timestamp.
             return False
+        # The local SET has replaced all values that this node had, so its version set has just one.
         _, (own,) = versions.decode(self._batch.set(self._write))
         entries, values = versions.decode(_visible_set(pending, i))
         earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
@@ -230,8 +247,9 @@ class _Read:
         Called only if the read has found no value.
         """
         if self._i not in self._pending_batch.merged:
-            # The replicas agree on this record, so only a newer key can have hidden it.
-            return self._may_be_hidden
+            # The replicas agree on this record. If they also agree on its key, the local result stands.
+            # Otherwise the newer key has hidden the value.
+            return self._has_newer_key
         seen = _visible_set(self._pending_batch, self._i)
         # Elements, counters and the keys of a last-writer-wins bucket (``newest_only``) have no siblings.
         if self.is_element or self._batch.newest_only[self._i] or typed.is_typed(seen):
@@ -270,20 +288,24 @@ def _write_of_command(batch: columns.Batch, i: int, *, is_element: bool) -> int:
     else:
         write, kinds = i + 1, [columns.DELETE]
     is_pair = 0 <= write < batch.count and batch.digest(write) == batch.digest(i)
-    return write if is_pair and batch.kinds[write] in kinds and batch.status[write] <= columns.NOTHING else -1
+    return write if is_pair and batch.kinds[write] in kinds and _has_run(batch, write) else -1
+
+
+def _has_run(batch: columns.Batch, i: int) -> bool:
+    return batch.status[i] in (columns.OK, columns.NOTHING)
 
 
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
     """True for a read that the local replica has answered."""
     is_read = not batch.kinds[i] & columns.WRITES
-    return is_read and batch.routing[i] == columns.HERE and batch.status[i] <= columns.NOTHING
+    return is_read and batch.routing[i] == columns.HERE and _has_run(batch, i)
 
 
 def _series_begins(stored: bytes) -> int:
     """Return the timestamp at which the newest increment's series began; 0 for a set without values.
 
-    A *series* is a sequence of one node's increments. It is stored as a running total (the kind TOTAL), under
-    an actor ID of its own.
+    A *series* is a sequence of one node's increments. It is stored as a running total (the kind TOTAL). The
+    ``actor`` of that value identifies the series, so two series of one node have different ones.
     """
     newest = max(versions.decode(stored)[1], key=lambda value: value.stamp, default=None)
     if newest is None:
@@ -315,6 +337,9 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
 
     A pipeline must never see its own later writes. A replica may have received them before the read, through
     a relay or a repair. A replica that runs an older Sadik version always merges writes first.
+
+    It is enough to look for the last write. The batch's writes to a record are stored in one engine write and
+    travel in one message, so another node has all of them or none.
     """
     batch, merged = pending.batch, pending.merged.get(i)
     if merged is None:

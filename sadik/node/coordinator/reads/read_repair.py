@@ -1,4 +1,4 @@
-"""Read repair (Dynamo 5): find the replicas that a read has shown to be stale, and what they lack.
+"""Read repair (Dynamo, section 5): find the replicas that a read has shown to be stale, and what they lack.
 
 ``differences.py`` calls this module. ``merge_differences`` merges each divergent reply into the pending
 batch, and ``merged_reads.py`` answers the clients from the result. When the batch ends, ``find_stale`` lists
@@ -16,8 +16,9 @@ reply serves as the base (``direct_reads.py``). The state is in the ``PendingBat
 | ``answered`` | the primaries that have replied, each with the reads that it was sent |
 | ``remote_sets`` | by node, its version set if that differs, or None if it cannot read the record |
 
-A primary that has replied, but has no entry in ``remote_sets``, is treated as equal to the base. Either it is
-equal, or its difference is deliberately ignored (``_has_final_sum``, ``_differs_by_own_writes``).
+Replicas compare their copy with ``before(i)``. A primary that has replied, but has no entry in
+``remote_sets``, is treated as equal to that. Either it is, or its difference is deliberately ignored
+(``_has_final_sum``, ``_differs_by_own_writes``).
 
 A *late* reply arrives after its read was decided. Its client usually has the result by then, but it still
 serves read repair.
@@ -27,7 +28,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -45,6 +46,9 @@ from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
 log = logging.getLogger("sadik.coordinator")
+
+_ANY_TIME: Final = 0
+"""A timestamp below all writes."""
 
 
 class Repair(NamedTuple):
@@ -80,29 +84,31 @@ class _StaleCopy(NamedTuple):
 def merge_differences(
     pending: PendingBatch,
     node: NodeId,
-    index: bytes,
+    packed_indices: bytes,
     differences: Differences,
     store: Store,
     instruments: CoordinatorInstruments,
-    in_flight_since: int,
+    in_flight_since: int | None,
 ) -> bytes:
     """Merge the differing version sets in a replica's reply into ``pending.merged``.
 
     Args:
-        index: The packed indices of the reads that the replica was sent.
+        packed_indices: The indices in the batch of the reads that the replica was sent, as int32.
+        differences: The reads for which it differs, each by its position in ``packed_indices``.
         instruments: Counts the stale reads, which were answered before this reply brought newer data.
-        in_flight_since: This node's writes from this timestamp on may not have reached the replica yet; 0 if
-            there are no such writes.
+        in_flight_since: This node's writes from this timestamp on may not have reached the replica yet; None
+            if there are no such writes.
     Returns:
-        One byte per read in ``index``, which is 1 if the reply counts towards its quorum.
+        One byte per read in ``packed_indices``, which is 1 if the reply counts towards its quorum.
     """
-    indices = np.frombuffer(index, np.int32).tolist()
+    indices = np.frombuffer(packed_indices, np.int32).tolist()
     counts_for = bytearray(b"\1") * len(indices)
-    undecided = pending.tally.undecided(index)
+    undecided = pending.tally.undecided(packed_indices)
     remote_sets = pending.remote_sets.setdefault(node, {})
     for position, status, remote_set in differences:
         i = indices[position]
         is_late, is_readable = not undecided[position], status != replica.UNREADABLE
+        # Each ``continue`` ignores the difference: the reply counts, but is neither merged nor repaired.
         if is_late and _has_final_sum(pending.batch, i):
             continue
         try:
@@ -112,10 +118,13 @@ def merge_differences(
             merged = versions.merge(known, remote_set)
         except SadikError as error:
             log.warning("node %s sent a version set that cannot be merged: %s", node, error)
+            # Like a copy that the replica cannot read, it does not count, and is repaired.
             is_readable = False
         else:
             if is_late:
                 _count_if_stale(pending, i, remote_set, known, instruments.stale_reads)
+            # An entry in ``merged`` makes ``merged_reads.py`` recompute the result. A flush needs that even
+            # if the merge has changed nothing, unless the record is absent, so that there is nothing to hide.
             if merged != known or (known and _is_flushed_since_read(pending, i)):
                 pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
@@ -152,33 +161,41 @@ def _has_final_sum(batch: columns.Batch, i: int) -> bool:
 
 
 def _differs_by_own_writes(
-    pending: PendingBatch, i: int, remote_set: bytes, store: Store, in_flight_since: int
+    pending: PendingBatch, i: int, remote_set: bytes, store: Store, in_flight_since: int | None
 ) -> bool:
-    """Return True if a replica differs only by recent writes of this node, so that it can be ignored.
-
-    The replica may be ahead by writes that came after the read. Suppose that one batch increments a counter
-    to 1 and the next to 2, and that the replica has both when it answers the first. Merging its reply would
-    give both clients 2.
-
-    The replica may also be behind by writes that are still in flight to it. It then needs no repair.
-    """
+    """Return True if a replica differs only by recent writes of this node, so that it can be ignored."""
     if i in (pending.direct_reads or ()):
         # The base is another replica's copy, which says nothing about the writes of this node.
         return False
     local_set = pending.before(i)
-    if pending.applied_at:
-        # A client's read, which ran at this time.
-        is_ahead = _adds_only_own_writes(remote_set, local_set, store, since=pending.applied_at)
-    elif local_set:
-        # An update's quorum read has no such time. But the local copy has all earlier writes of this node, so
-        # one that it lacks came after the read, whatever its timestamp.
-        is_ahead = _adds_only_own_writes(remote_set, local_set, store, since=0)
-    else:
+    if _is_ahead_by_own_writes(pending, local_set, remote_set, store):
+        return True
+    return in_flight_since is not None and _is_behind_by_writes_in_flight(
+        local_set, remote_set, store, in_flight_since
+    )
+
+
+def _is_ahead_by_own_writes(pending: PendingBatch, local_set: bytes, remote_set: bytes, store: Store) -> bool:
+    """Return True if a replica adds only writes that this node has made after the read.
+
+    Suppose that one batch increments a counter to 1 and the next to 2, and that the replica has both when it
+    answers the first. Merging its reply would give both clients 2.
+    """
+    # ``applied_at`` is 0 if the local replica has not run the batch: it is the quorum read of an update, or
+    # it runs on the hints of a fallback.
+    has_read_time = pending.applied_at != 0
+    if has_read_time:
+        return _adds_only_own_writes(remote_set, local_set, store, since=pending.applied_at)
+    if not local_set:
         # Without a readable copy, the write may be an old one. If it were ignored, the key would seem absent.
-        is_ahead = False
-    if is_ahead or not in_flight_since:
-        return is_ahead
-    lacks_writes_in_flight = _adds_only_own_writes(local_set, remote_set, store, since=in_flight_since)
+        return False
+    # The local copy has all earlier writes of this node, so one that it lacks came after the read.
+    return _adds_only_own_writes(remote_set, local_set, store, since=_ANY_TIME)
+
+
+def _is_behind_by_writes_in_flight(local_set: bytes, remote_set: bytes, store: Store, since: int) -> bool:
+    """Return True if a replica lacks only writes that are still on their way to it, and needs no repair."""
+    lacks_writes_in_flight = _adds_only_own_writes(local_set, remote_set, store, since=since)
     # The merge shows that the replica has no other writes either, which this node would need.
     return lacks_writes_in_flight and versions.merge(local_set, remote_set) == local_set
 
@@ -271,7 +288,7 @@ def _may_hide_data(merged: bytes) -> bool:
     """Return True if a version set may hide data, which could reappear if a policy skipped its repair."""
     _, values = versions.decode(merged)
     # The flags mark a tombstone, and a kind other than 0 marks a counter or collection, whose delete or
-    # expiry hides other data.
+    # expiry hides other data. A value without a TTL has the expiry -1.
     return not values or any(value.flags or value.kind or value.expires_at_ms >= 0 for value in values)
 
 
@@ -291,6 +308,8 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
         if is_written or repair_key in handled:
             continue
         handled.add(repair_key)
+        # This is ``before(i)``, with which the replicas have compared, unless the batch has written the
+        # record and its last write stored nothing. The replicas were then sent those writes, too.
         base = pending.after(i)
         merged = pending.merged.get(i, base)
         if not merged:
