@@ -126,6 +126,11 @@ class ProofRecord:
         return max(_last_number(self.recorded or self.forgotten, self.partial), purged.number)
 
     @property
+    def has_partial_purge(self) -> bool:
+        """True if some member has purged by a partial proof that no full proof covers yet."""
+        return bool(self.purged_with)
+
+    @property
     def purged_anywhere(self) -> int:
         """The timestamp below which some member may have purged tombstones."""
         return max(proof.stamp for proof in (self.forgotten, *self.purged_with.values()))

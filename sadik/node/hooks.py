@@ -64,7 +64,7 @@ class Retention(Protocol):
     """
 
     def purged(self) -> Mapping[bytes, int]:
-        """Return, by bucket, the timestamp up to which tombstones may have been purged."""
+        """Return, by bucket, the timestamp below which tombstones may have been purged."""
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
         """Return True if a hinted value must not be used, because its tombstone may be gone.

@@ -54,7 +54,7 @@ from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.reads.prefetch import Prefetcher
 from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.data.purges import Purges
-from sadik.node.data.store import Store
+from sadik.node.data.store import HORIZON_ALONE, Store
 from sadik.node.data.trees import Trees
 from sadik.node.directory import DataDirectory, open_directory
 from sadik.node.environment import Environment
@@ -98,8 +98,6 @@ from sadik.storage.service import SyncService
 
 READ_BYTES_MAX = 16 * 1024 * 1024
 """The stored bytes that one batch may read. Operations beyond that wait until its replies are sent."""
-_HORIZON_ALONE = (1 << 64) - 1
-"""The horizon of a single-node cluster. No other replica exists, so any clock entry may be pruned."""
 _REFILL = "refill"
 """The name of the stored value that preserves ``AntiEntropy.is_empty`` across a restart."""
 
@@ -181,8 +179,8 @@ class Node:
             read_bytes_max=max(
                 min(READ_BYTES_MAX, config.resp.output_bytes_max // 2), limits.value_bytes_max
             ),
-            horizon=_HORIZON_ALONE,
-            in_flight_ms=limits.request_timeout_ms + offset_max_ms,
+            horizon=HORIZON_ALONE,
+            reach_ms=limits.request_timeout_ms + offset_max_ms,
             clock_offset_max_ms=offset_max_ms,
             # This limits only the APPENDs of the fast path.
             value_bytes_max=min(limits.value_bytes_max, REWRITE_BYTES),
@@ -414,7 +412,7 @@ class Node:
             peers=self.peers,
             store=self.store,
             hints=self.hints,
-            exchange=self.anti_entropy,
+            anti_entropy=self.anti_entropy,
             rebalancing=self.rebalancing,
             barrier=self.barrier,
             has_cleared=self.collector.has_cleared,
@@ -714,7 +712,7 @@ class Node:
         proofs = self.members.proofs
         proofs.note_alone(is_alone, self.store.bound.written)
         proofs.raise_horizon(self._horizon.rounded_up)
-        self.store.horizon = _HORIZON_ALONE if is_alone else horizon
+        self.store.horizon = HORIZON_ALONE if is_alone else horizon
 
     def _retire(self, space: int, n: int | str) -> None:
         """Drop the records that a bucket with ``n`` replicas had before a flush (``buckets/registry.py``)."""

@@ -26,7 +26,7 @@ cdef class Transaction(TransactionReads):
     cdef list _undo_log
 
     @cython.locals(elements=UsedElements)
-    cpdef before_change(self, Record record, bint ends_key)
+    cpdef before_change(self, Record record, bint overwrites_key)
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record key_record, UsedElements elements) except -1
     @cython.locals(elements=UsedElements)

@@ -131,7 +131,7 @@ class Transaction(TransactionReads):
         self.has_read = self.is_dependent = False
         return len(self.log)
 
-    def before_change(self, record: Record, ends_key: bool) -> None:
+    def before_change(self, record: Record, overwrites_key: bool) -> None:
         """Remember how to undo a change (``RecordContainer``)."""
         self.log.append(record)
         self._undo_log.append(record.encoded if record.changed else None)
@@ -139,7 +139,7 @@ class Transaction(TransactionReads):
             elements = record.parent.collection
             if elements.visible is not None:
                 elements.note_change(record)
-        elif ends_key and record.readable and kind_of(record):
+        elif overwrites_key and record.readable and kind_of(record):
             # This write's timestamp must be above all elements, so none may be stored before the commit.
             self.is_fragile = True
             elements = self._elements_of(record)

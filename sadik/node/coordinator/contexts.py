@@ -20,7 +20,7 @@ from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.context_routing import node_hint
 from sadik.node.data.census import marked_foreign
 from sadik.node.data.purges import Purges
-from sadik.node.data.records import Record, require_values
+from sadik.node.data.records import Record, reject_collection
 from sadik.node.data.store import Store
 
 
@@ -114,7 +114,7 @@ class Contexts:
         if value is None:
             record.delete(covers)
         else:
-            require_values(record)
+            reject_collection(record)
             record.put(value, expires_at_ms, metadata, covers)
         own_values = 0 if value is None else 1
         has_siblings = covers is not None and len(record.siblings()) > own_values

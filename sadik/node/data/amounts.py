@@ -30,7 +30,7 @@ _NUMBER: Final = re.compile(rb"(-?)(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,17}))?")
 def units_of(text: bytes) -> int | None:
     """Parse a decimal number into units; None if the text is no such number, or out of range.
 
-    The syntax is that of INCRBYFLOAT. It is wider than that of an integer, and includes "-0".
+    The syntax is plain decimal notation without an exponent (``_NUMBER``). It includes "-0".
     """
     # A shortcut for small whole numbers, which cannot be out of range.
     if len(text) <= 18 and text.isdigit() and (len(text) == 1 or not text.startswith(b"0")):
@@ -54,7 +54,10 @@ def text_of(units: int) -> bytes:
 
 
 def series_start(total: versions.Value) -> int:
-    """Return the timestamp at which the series of increments behind a total began."""
+    """Return the timestamp at which the series of increments behind a total began.
+
+    A total's payload is that timestamp (u64), followed by the sum (i128).
+    """
     return int.from_bytes(total.payload[:8], "little")
 
 

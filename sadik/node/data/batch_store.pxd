@@ -63,5 +63,5 @@ cdef class BatchStore(RecordContainer):
     cpdef _store(self, Batch batch, timestamp_last, timestamp_limit)
     @cython.locals(span=BatchSpan, forest=Forest)
     cdef _update_trees(self, Batch batch, Trees trees)
-    cdef _store_merged(self, Batch batch, timestamp_last, timestamp_limit, int64_t now_ms)
+    cdef _merge_part(self, Batch batch, stored, timestamp_limit, int64_t now_ms)
     cpdef uint64_t timestamp_limit(self) except? 0

@@ -10,7 +10,13 @@ Merkle trees consistent with the engine. It returns a *ticket*, with which the c
 A batch (``kernels/reference/batch.py``) stores its operations in columns of packed bytes, so item ``i`` of a
 64-bit column is the slice ``8 * i : 8 * i + 8``. A *space* is the number under which the engine stores a
 bucket's records since its last flush. An update is *backdated* to just above the version that it has read, so
-that a concurrent SET wins (``timestamps.py``).
+that a concurrent SET wins (``timestamps.py``). A *cache* is a bucket with eviction.
+
+A node above its memory limit is *full*, and ``apply`` rejects its clients' writes that add data. At 10% above
+the limit it is *overfull*, and ``merge`` rejects such version sets of other nodes too (``memory.py``).
+
+A batch must be *linked* before ``apply`` or ``merge``: ``Batch.link`` chains the operations on the same
+record, so that each sees the result of the previous one.
 
 This module is compiled (``batch_store.pxd``).
 """
@@ -47,8 +53,10 @@ from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.losses import LossWatch
 
+# Two more statuses of a merge, after those of ``replica.merge`` (0 to 4). They are sent to other nodes, so
+# the numbers must not change.
 NOT_STORED: Final = 5
-"""The status of a version set that the engine failed to store. ``replica.merge`` defines the others."""
+"""The status of a version set that the engine failed to store."""
 NO_MEMORY: Final = 6
 """The status of a version set that was rejected because the node's memory is full."""
 
@@ -61,10 +69,14 @@ AFTER_QUORUM_READ: Final = 2
 """The keys were just read from a quorum. All operations run, and the updates are backdated."""
 
 DUE_REVIVED: Final = 0
-"""The ``Batch.due`` of a key whose collection a merge has revived.
+"""A special value in the column ``Batch.due``, which the kernels fill for each written record:
 
-That column has the Unix ms at which the garbage collector must look at each record, or -1. It is the time of
-the merge for a key whose elements the merge has hidden.
+    -1                      nothing is due
+    ``DUE_REVIVED``         a merge has made the elements of an ended collection visible again
+    the time of the merge   a merge has hidden the key's elements
+    any other Unix ms       a value expires then
+
+The garbage collector looks at the record at that time. ``Batch.has_due`` searches an inclusive range.
 """
 _NEVER_MS: Final = (1 << 63) - 1
 
@@ -324,7 +336,9 @@ class BatchStore(RecordContainer):
         """Execute the reads and writes of a batch in order on its version sets, and store the results.
 
         Args:
-            stored: The result of ``read`` for this batch.
+            stored: The result of ``read`` for this batch, with no write to the store since. Only the first
+                ``stored.taken`` operations run. The caller leaves the others to the slow path
+                (``coordinator/batches.py``).
             stage: ``NO_QUORUM_READ``, ``BEFORE_QUORUM_READ`` or ``AFTER_QUORUM_READ``.
         Returns:
             The ticket of the write; 0 if nothing was stored.
@@ -332,6 +346,9 @@ class BatchStore(RecordContainer):
             StorageError: Nothing was stored.
         """
         has_replicated_writes = batch.writes > 0 and stage != NO_QUORUM_READ
+        # Leave some timestamps unused below the batch. If another node concurrently updates one of its keys,
+        # it backdates that update to just above the key's previous write. The gap keeps the update below this
+        # batch's SET, even if the previous write took the last timestamp of this node's clock.
         room = BACKDATING_ROOM if has_replicated_writes else 0
         timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(room + batch.count)
         timestamp_first += room
@@ -341,7 +358,11 @@ class BatchStore(RecordContainer):
         # An increment (ADD) is backdated too, although it runs without a quorum read before it.
         if stage == AFTER_QUORUM_READ or (has_replicated_writes and columns.ADD in batch.kinds):
             backdating = self.backdating
+            # In a cache, writes must also stay above the purged evictions. The kernel takes one limit for the
+            # whole batch, so the other buckets' writes share this higher one, and are backdated less.
             is_cache = True in [span.bucket.evicts for span in batch.spans]
+            # Both limits keep writes above the failed updates of an earlier coordinator (``fence.py``):
+            # ``series_earliest`` includes the fence itself, and ``timestamp_min`` is derived from it.
             series_earliest = backdating.series_earliest(timestamp_first, is_cache)
             update_earliest = max(
                 backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min
@@ -426,26 +447,33 @@ class BatchStore(RecordContainer):
         stored = self.read(batch)
         now_ms = max(0, wall_ms(self.clock))
         timestamp_limit = limit_at(now_ms, self._offset_max_ms)
-        timestamp_last, unreadable = replica.merge(batch, stored, timestamp_limit, now_ms)
-        ticket = self._store_merged(batch, timestamp_last, timestamp_limit, now_ms) if timestamp_last else 0
-        if unreadable:
-            self._note_replaced(batch, stored)
+        ticket = self._merge_part(batch, stored, timestamp_limit, now_ms)
         done = stored.taken
         while done < batch.count:
             # The stored version sets, which may be much larger than the incoming ones, exceeded the read
-            # limit. So the rest is merged in parts.
+            # limit. So the rest is merged in parts, each of which is a new batch.
             rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
-            # ``link`` chains the operations on the same record, so that each sees the result of the previous.
             rest.link()
             self.resolve_buckets(rest, merging=True)
             stored = self.read(rest)
-            timestamp_last, unreadable = replica.merge(rest, stored, timestamp_limit, now_ms)
-            if timestamp_last:
-                ticket = self._store_merged(rest, timestamp_last, timestamp_limit, now_ms)
-            if unreadable:
-                self._note_replaced(rest, stored)
+            ticket = self._merge_part(rest, stored, timestamp_limit, now_ms) or ticket
             batch.status[done : done + stored.taken] = rest.status[: stored.taken]
             done += stored.taken
+        return ticket
+
+    def _merge_part(self, batch: columns.Batch, stored: ReadBatch, timestamp_limit: int, now_ms: int) -> int:
+        """Merge and store the first ``stored.taken`` version sets. Returns the ticket; 0 if none changed."""
+        timestamp_last, unreadable = replica.merge(batch, stored, timestamp_limit, now_ms)
+        ticket = 0
+        if timestamp_last:
+            self._store(batch, timestamp_last, timestamp_limit)
+            # See ``DUE_REVIVED`` for these two values.
+            if batch.has_due(DUE_REVIVED, DUE_REVIVED) or batch.has_due(now_ms, now_ms):
+                self.report_merged_collections(batch, now_ms)
+            # The listeners of that report may have written, too.
+            ticket = self.ticket_last
+        if unreadable:
+            self._note_replaced(batch, stored)
         return ticket
 
     def _note_replaced(self, batch: columns.Batch, stored: ReadBatch) -> None:
@@ -458,14 +486,6 @@ class BatchStore(RecordContainer):
             if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
                 self.note_unreadable(batch.digest(index))
 
-    def _store_merged(
-        self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int, now_ms: int
-    ) -> int:
-        self._store(batch, timestamp_last, timestamp_limit)
-        if batch.has_due(DUE_REVIVED, DUE_REVIVED) or batch.has_due(now_ms, now_ms):
-            self.report_merged_collections(batch, now_ms)
-        return self.ticket_last
-
     def report_merged_collections(self, batch: columns.Batch, now_ms: int) -> None:
         """A hook after a merge at ``now_ms`` that may have revived a collection, or hidden its elements."""
 
@@ -476,8 +496,9 @@ class BatchStore(RecordContainer):
             timestamp_last: The greatest timestamp in the batch.
             timestamp_limit: The greatest timestamp that a correct clock can have issued by now.
         """
-        # A write that follows a read must also win by its timestamp, so the hybrid clock advances past all
-        # stored timestamps. It ignores those that a wrong clock has put into the future.
+        # The hybrid clock advances past the stored timestamps, so that later writes of other keys rank above
+        # them too. If a wrong clock has put one into the future, the clock does not advance for this batch at
+        # all. The order within each record holds anyway, because a write exceeds its own version set.
         if timestamp_last <= timestamp_limit:
             self.hybrid.advance(timestamp_last)
         has_listeners = self.changes.has_listeners

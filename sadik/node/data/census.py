@@ -32,7 +32,7 @@ Real actors are random 64-bit numbers, so any small unused number serves. It is 
 
 
 class Census:
-    """An approximate set of records, with a four-byte fingerprint for each.
+    """An approximate set of records, with a four-byte checksum for each.
 
     A false positive, about one in a million, only keeps a tombstone for longer.
 
@@ -45,7 +45,7 @@ class Census:
     def __init__(self) -> None:
         self.last = b""
         self.proven = self.purged_before = 0
-        # For each page of the scan, its last digest and its concatenated fingerprints.
+        # For each page of the scan, its last digest and its concatenated checksums.
         self._page_ends: list[bytes] = []
         self._pages: list[bytes] = []
         self._pinned: set[bytes] = set()
@@ -61,18 +61,22 @@ class Census:
         elements = [digest for digest, space in records if space & ELEMENTS or not space]
         self.last = records[-1][0]
         self._page_ends.append(self.last)
-        self._pages.append(b"".join(map(_fingerprint, [*keys, *elements])))
+        self._pages.append(b"".join(map(_checksum, [*keys, *elements])))
 
     def pin(self, digest: bytes) -> None:
-        """Add a single record, wherever the scan is."""
+        """Add a single record, wherever the scan is, because a hint for it stays (``purging/partial.py``).
+
+        Unlike ``add_page``, this does not add an element's key. If that key's tombstone hid the hinted value,
+        the hint would be obsolete, and be discarded.
+        """
         self._pinned.add(digest)
 
     def has(self, digest: bytes, name: bytes) -> bool:
         """Return True if a record may be in the census. Keys are looked up by half their digest."""
         lookup = digest if is_element(name) else digest[:KEY_DIGEST_BYTES]
         page = bisect_left(self._page_ends, lookup)
-        # A match that straddles two fingerprints is only one more false positive.
-        is_scanned = page < len(self._pages) and _fingerprint(lookup) in self._pages[page]
+        # A match that straddles two checksums is only one more false positive.
+        is_scanned = page < len(self._pages) and _checksum(lookup) in self._pages[page]
         return is_scanned or digest in self._pinned
 
     def may_purge(self, item: Item, below: int) -> bool:
@@ -94,5 +98,5 @@ def marked_foreign(context: versions.Entries) -> versions.Entries:
     return sorted({**dict(context), _ABSENT_MARK: max(timestamp for _, timestamp in context)}.items())
 
 
-def _fingerprint(digest: bytes) -> bytes:
+def _checksum(digest: bytes) -> bytes:
     return crc32(digest).to_bytes(4)

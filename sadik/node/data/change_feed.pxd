@@ -13,9 +13,9 @@ cdef class ChangeFeed:
 
 
 @cython.locals(
-    digests=bytearray, indices=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong,
+    digests=bytearray, indices=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, half=cython.ulonglong,
     offset=Py_ssize_t
 )
-cdef list _with_listeners(Batch batch, bytearray key_filter, dict tokens)
+cdef list _with_listeners(Batch batch, bytearray key_filter, dict halves)
 @cython.locals(writes=list, i=Py_ssize_t)
 cdef list _written(Batch batch, Py_ssize_t first, Py_ssize_t stop)

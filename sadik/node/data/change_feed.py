@@ -1,4 +1,4 @@
-"""The change feed: it reports every record that the local replica stores or removes.
+"""The change feed: it reports the local replica's writes, and its removals that clients can notice.
 
 Clients, repair, expiry and eviction all write through the store, so a listener misses none of them. The store
 calls ``prepare`` before a write and ``notify`` after it. Without listeners, it only checks one flag per
@@ -64,22 +64,22 @@ class ChangeFeed:
 
     # For listeners.
 
-    def listen(self, token: int, listener: KeyListener) -> None:
-        """Report each change of a key and of its elements. ``token`` identifies the key (``half_of``)."""
-        listeners = self._key_listeners.get(token, ())
-        if not listeners and self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
-            self._filter[token >> _FILTER_SHIFT] += 1
+    def listen(self, half: int, listener: KeyListener) -> None:
+        """Report each change of a key and of its elements. ``half`` is ``half_of`` its digest."""
+        listeners = self._key_listeners.get(half, ())
+        if not listeners and self._filter[half >> _FILTER_SHIFT] < _COUNT_MAX:
+            self._filter[half >> _FILTER_SHIFT] += 1
         if listener not in listeners:
-            self._key_listeners[token] = (*listeners, listener)
+            self._key_listeners[half] = (*listeners, listener)
         self.has_listeners = True
 
-    def unlisten(self, token: int, listener: KeyListener) -> None:
-        """Undo ``listen``. The listener must be listening to this token."""
-        listeners = self._key_listeners.pop(token)
+    def unlisten(self, half: int, listener: KeyListener) -> None:
+        """Undo ``listen``. The listener must be listening to this half."""
+        listeners = self._key_listeners.pop(half)
         if len(listeners) > 1:
-            self._key_listeners[token] = tuple([other for other in listeners if other != listener])
-        elif self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
-            self._filter[token >> _FILTER_SHIFT] -= 1
+            self._key_listeners[half] = tuple([other for other in listeners if other != listener])
+        elif self._filter[half >> _FILTER_SHIFT] < _COUNT_MAX:
+            self._filter[half >> _FILTER_SHIFT] -= 1
         self._note_listeners()
 
     def listen_to_buckets(self, listeners: dict[bytes, BucketListener]) -> None:
@@ -137,7 +137,7 @@ class ChangeFeed:
                 self._read(digest, written[digest])
 
     def _expiring(self, digests: list[bytes]) -> list[bytes]:
-        """Return those digests whose stored records may have an expiry."""
+        """Return those digests whose stored records may have an expiry, which is any after the time -1."""
         try:
             return [
                 digest for digest in digests if versions.next_expiry(self._engine.get(digest) or b"", -1) >= 0
@@ -199,16 +199,16 @@ def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
     return writes
 
 
-def _with_listeners(batch: columns.Batch, key_filter: bytearray, tokens: dict[int, Any]) -> list[int]:
+def _with_listeners(batch: columns.Batch, key_filter: bytearray, halves: dict[int, Any]) -> list[int]:
     """Return the indices of the operations whose keys have a listener."""
     digests, indices = batch.digests, []
     for i in range(batch.count):
-        # This is ``half_of`` without creating objects. The filter uses the top two bytes of the token.
+        # This is the little-endian ``half_of`` without creating objects. The filter uses its top two bytes.
         low, high = digests[16 * i + 6], digests[16 * i + 7]
         if key_filter[high << 8 | low]:
-            token = 0
+            half = 0
             for offset in range(16 * i + 7, 16 * i - 1, -1):
-                token = token << 8 | digests[offset]
-            if token in tokens:
+                half = half << 8 | digests[offset]
+            if half in halves:
                 indices.append(i)
     return indices

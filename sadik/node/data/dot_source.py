@@ -26,7 +26,7 @@ class DotSource:
 
     Attributes:
         horizon: Vector clock entries without values may be pruned below this timestamp, because no replica
-            still holds a value that they cover.
+            still holds a value that they cover. It is the horizon of purging by age (``Store.horizon``).
     """
 
     def __init__(self, actor: int, horizon: int) -> None:

@@ -19,7 +19,7 @@ exchange it in their takeover views (``node/takeover``), and keep the maximum. T
    backdated. The wall clock passes a nearer fence by itself within that millisecond.
 
 A *series* is one actor's sequence of increments of a counter, whose start is backdated too. A *cache* is a
-bucket with eviction.
+bucket with eviction, whose purged tombstones lie at or below ``evicted`` (``Backdating``).
 """
 
 from __future__ import annotations
@@ -53,12 +53,13 @@ class FencedBackdating(Backdating):
 
     Attributes:
         fence: A timestamp above all versions that existed at the latest change.
-        changes: The number of recent changes: those since the last pause of ``reach_ms`` between two fences.
+        changes: The number of recent changes: those since two fences last lay more than ``reach_ms`` apart.
+            It is at least 1 once there is a fence.
         timestamp_min: The lowest timestamp that any update may get.
     """
 
     def __init__(self, hybrid: HybridClock) -> None:
-        super().__init__(0)
+        super().__init__(reach_ms=0)
         self.fence = self.changes = self.timestamp_min = 0
         self._hybrid = hybrid
         # The timestamp at which the last possible network partition ended; ``TIMESTAMP_MAX`` during one.
@@ -124,6 +125,8 @@ class FencedBackdating(Backdating):
 
     def lowest_timestamp(self, digest: bytes, stored: bytes, known: int, actor: int, is_cache: bool) -> int:
         """Return the lowest timestamp at which an update outranks those of earlier coordinators.
+
+        If the update skips, this remembers that the record has done so.
 
         Args:
             stored: The version set that the update has read.

@@ -4,19 +4,28 @@ The TTL is stored in a *head*: a value of the kind HEAD in the field's own versi
 timestamps and a flag, in one of two forms:
 
     form           the field shows                   first timestamp   second timestamp         flag
-    value head     a value, with or without totals   ``written_at``    ``reach``                True
+    value head     a value, with or without totals   ``written_at``    ``survived_through``     True
     counter head   only totals                       ``cleared_at``    start of newest series   False
 
 A value head repeats the value. It competes under ``written_at``, the value's old timestamp, so a concurrent
 HSET wins. A concurrent HDEL must win too, but it has not seen the head's dot, so the merge keeps both.
-Readers therefore ignore a head if its set has a tombstone above the head's *reach*. Tombstones up to the
-reach are those that the value has already survived, because they had not seen it (add-wins).
+Readers therefore ignore a head if its set has a tombstone above ``survived_through`` (the head's *reach* in
+the kernels). The value has already survived the tombstones up to there, which had not seen it (add-wins):
+
+    HSET at 10, and a concurrent HDEL at 20    the value survives, and the tombstone stays beside it
+    HEXPIRE at 30                              a head with written_at 10 and survived_through 20
+    an HDEL at 25 that has missed the HEXPIRE  25 is above 20, so the field is deleted
+
+A counter head repeats nothing, because the totals stay beside it. It replaces the field's tombstones, so it
+carries on their clear timestamp. Readers apply its expiry only while the series that it names is not hidden,
+so a counter that starts anew after a concurrent HDEL does not inherit the TTL.
 
 An expired head becomes a tombstone, whose metadata has the expiry (u64) appended.
 
-A field's *clear timestamp* hides all its older values. A field that is a counter stores *totals*, each the
-sum of one actor's *series* of increments. ``kernels/reference/typed.py`` has the rules by which such version
-sets are read.
+A field that is a counter stores *totals*, each the sum of one actor's *series* of increments. A field's
+*clear timestamp* (``cleared_at``) hides the series that began at or below it. It is at least that of its key,
+and the timestamp of each string and tombstone in the field's set. ``kernels/reference/typed.py`` has the
+rules by which such version sets are read.
 
 This module is compiled (``field_heads.pxd``).
 """
@@ -65,13 +74,16 @@ def with_expiry(
         metadata = _METADATA.pack(view.cleared_at, max(map(series_start, totals)), _COUNTER_HEAD)
         payload = b""
     else:
-        written_at, reach, _ = _METADATA.unpack_from(metadata_of(view.value, reach=0))
-        # The value is live, so it has survived the tombstones within an earlier head's reach, those in its
-        # set (up to ``cleared_at``), and those that were purged here. Another replica may still have one of
-        # the last kind, which would delete the field if it were above the reach. ``timestamp`` caps
-        # ``purged_before``, which is infinite on a single node and would defeat all later deletes.
-        reach = max(reach, view.cleared_at, min(purged_before, timestamp))
-        metadata = _METADATA.pack(written_at, reach, _VALUE_HEAD)
+        written_at, survived_through = view.value.stamp, 0
+        if _is_live_head(view.value):
+            written_at, survived_through, _ = _METADATA.unpack(view.value.metadata)
+        # The value is live, so it has also survived the tombstones in its set, and those that were purged
+        # here. Another replica may still have a purged one, which must not delete the field.
+        stored_tombstones_max = view.cleared_at
+        # On a single node ``purged_before`` is infinite, and without the cap would defeat all later deletes.
+        purged_tombstones_max = min(purged_before, timestamp)
+        survived_through = max(survived_through, stored_tombstones_max, purged_tombstones_max)
+        metadata = _METADATA.pack(written_at, survived_through, _VALUE_HEAD)
         payload = view.value.payload
     # The time by which all that the head replaces has expired on every replica; -1 for never.
     gone_at_ms = versions.all_gone_at(stored)
@@ -84,16 +96,24 @@ def with_expiry(
     )
     if not totals:
         return with_head
-    # ``replace`` has dropped the totals with all other values, so put them back.
+    # ``replace`` has dropped the totals with all other values, so put them back. It may also have truncated
+    # a long clock, so restore their entries. That lowers no entry: each series has an actor of its own
+    # (``typed.increment``), whose latest dot is its total.
     entries, values = versions.decode(with_head)
     clock = dict(entries) | {total.actor: total.stamp for total in totals}
     return versions.encode(sorted(clock.items()), sorted([*values, *totals]))
 
 
-def metadata_of(value: versions.Value, reach: int) -> bytes:
-    """Return the metadata of a live value's head: its own if it is one, or else new with this reach."""
-    is_head = value.kind == typed.HEAD and len(value.metadata) == _METADATA.size
-    return value.metadata if is_head else _METADATA.pack(value.stamp, reach, _VALUE_HEAD)
+def metadata_of(value: versions.Value, survived_through: int) -> bytes:
+    """Return the metadata of a live value's head: its own if it is one, or else that of a new value head."""
+    if _is_live_head(value):
+        return value.metadata
+    return _METADATA.pack(value.stamp, survived_through, _VALUE_HEAD)
+
+
+def _is_live_head(value: versions.Value) -> bool:
+    """Return True for a head that has not become a tombstone."""
+    return value.kind == typed.HEAD and len(value.metadata) == _METADATA.size
 
 
 def _totals_above(values: Sequence[versions.Value], cleared_at: int) -> list[versions.Value]:

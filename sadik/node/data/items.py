@@ -1,8 +1,8 @@
 """Helpers for single records: their names and digests, and packets of a few version sets.
 
 A record's *name* encodes its bucket and key, and for an element also its kind and element name. Its *digest*
-is the 16-byte hash of that name, under which the record is stored and placed on the ring. A name is laid out
-as::
+is the 16-byte hash under which it is stored and placed on the ring. The digest depends on the name and on the
+bucket's key placement (``Bucket.rule``), and an element's begins with 8 bytes of its key's. A name is::
 
     bucket length (1 byte), bucket, key length (2 bytes, big-endian), key[, kind (1 byte), element]
 """
@@ -124,5 +124,5 @@ def is_flushed_or_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
 
 
 def half_of(digest: bytes) -> int:
-    """The half of a digest that a key and its elements share, as a lookup key. It is no ring position."""
-    return int.from_bytes(digest[:8], "little")
+    """The half of a digest that a key and its elements share, for lookups. It is not a ring position."""
+    return int.from_bytes(digest[:KEY_DIGEST_BYTES], "little")

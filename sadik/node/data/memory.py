@@ -36,8 +36,8 @@ class MemoryLimit:
 
     Attributes:
         bytes_max: The limit for all processes of the node together; 0 if there is none.
-        reserved_bytes: The part of ``used_bytes`` that is kept free for ordering a large collection.
-        unallocated_bytes: That part, plus the memory set aside for this process's index to grow.
+        reserved_bytes: Memory set aside for ordering a large collection. ``used_bytes`` includes it.
+        unallocated_bytes: That memory, plus the memory set aside for this process's index to grow.
         full_terms: The terms that this node leads in strongly consistent partitions whose majority depends on
             a full follower. They reject writes like a full node, because an entry that no majority accepts
             would block their reads, too.

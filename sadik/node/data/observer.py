@@ -14,7 +14,10 @@ from sadik.node.data.records import Record
 
 
 class WriteObserver:
-    """Sees every change of the local replica, once per batch. This base class keeps no state."""
+    """Sees every change of the local replica, once per batch, and answers queries from its state.
+
+    This base class keeps no state.
+    """
 
     def update(self, batch: columns.Batch) -> None:
         """Apply the writes of a batch that the engine has stored."""

@@ -35,7 +35,8 @@ def read_page(
 
     Args:
         ranges: (exclusive start, inclusive end) pairs of digests.
-        keys: The maximum number of records. Each call of the engine also counts as one.
+        keys: The maximum number of records. Each call of the engine counts as one more, and so do every
+            ``_SPACES_PER_KEY`` skipped spaces.
         size: The page ends with the record that brings its names and values to this many bytes.
         without: The spaces to skip.
     """

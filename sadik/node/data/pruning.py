@@ -6,7 +6,8 @@ handles counters and the keys of collections. Their values are:
 - A *head* holds a key's clear timestamp (u64), creation timestamp (u64), kind (u8; 0 for a counter) and
   expiry. Concurrent writes leave several heads.
 - A *total* is the running sum of one actor's *series* of increments. A counter is the sum of its totals and
-  its *base value*, the string that it may have started from.
+  its *base value*, the string that it may have started from. Each series has an actor of its own, which is
+  never that of a head or a string (``typed.increment``).
 - Strings and tombstones are *untyped*.
 
 A reader (``look`` in ``kernels/reference/typed.py``) derives the key's state from all of them:
@@ -29,7 +30,11 @@ The parameters named ``*_horizon`` are timestamps below which all replicas have 
 age. Timestamps are milliseconds shifted left by 16 bits.
 
 Invariant: pruning must not change what readers see, even after a merge with a replica that has not pruned. So
-a value that hides other values stays until the horizon, like a tombstone.
+a value that hides other values stays until the horizon, like a tombstone. ``tests/node/data/test_pruning.py``
+and the models in ``tests/types`` check this on random histories and merges.
+
+Values are dropped here, and clock entries by ``versions.forget(set, horizon)``. It drops the entries without
+values, but only if the whole set is older than that horizon, and returns ``b""`` if no entry is left.
 
 The totals of series that ended long ago are summed into one *fold*, which every node computes
 identically. A fold covers all totals up to a timestamp below which no replica can have anything new.
@@ -89,9 +94,10 @@ def prune_string(
     # A set with only ephemeral actors (``versions.ephemeral``) needs no tombstone, because all that it has
     # replaced has expired too. With ``lww`` that holds only for a single actor: a merge may have dropped
     # another actor's concurrent value, which expires later and may still exist on some replica.
-    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(pruned) == 0:
+    if not kept and (len(entries) == 1 or not lww) and _has_only_ephemeral_actors(pruned):
         return b""
-    # Flushed values cannot come back, so their clock entries may be dropped.
+    # Flushed values cannot come back, so the entries of a wholly flushed set may be dropped. ``prune_key``
+    # does not need this rule: it leaves such a set without values, and the next scan then brings it here.
     pruned = versions.forget(pruned, max(entry_horizon, flushed_at + 1))
     if pruned and not kept and unflushed:
         # Another replica may have an older concurrent value, which a tombstone must continue to hide.
@@ -99,6 +105,11 @@ def prune_string(
         if newest.stamp >= tombstone_horizon:
             return versions.encode(entries, [expired_string(newest)])
     return pruned
+
+
+def _has_only_ephemeral_actors(without_values: bytes) -> bool:
+    """Return True if all clock entries of a set without values belong to ephemeral actors."""
+    return versions.all_gone_at(without_values) == 0
 
 
 def proof_needed(value: versions.Value) -> int:
@@ -160,27 +171,37 @@ def _without_entries_of(entries: versions.Entries, expired: Iterable[versions.Va
 
 
 def _is_counter_value(value: versions.Value) -> bool:
-    """Return True for a counter's total or base value that would survive a TTL renewal on any replica."""
+    """Return True for a value that a renewal of the counter's TTL keeps under the same dot.
+
+    These are the totals, and a base value that an earlier EXPIRE has already rewritten.
+    """
     return value.kind == typed.TOTAL or _is_rewritten_base(value)
 
 
 def _is_rewritten_base(value: versions.Value) -> bool:
-    """Return True for a result of ``base_without_expiry``, which is the only string that it leaves as is."""
+    """Return True for a result of ``base_without_expiry``, whose actor is the hash of its own content."""
     return not value.kind and value == base_without_expiry(value)
 
 
-def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> versions.Value:
-    """Return the tombstone that replaces the values of an expired key.
+def _tombstone_of(deciding: versions.Value, values: Sequence[versions.Value]) -> versions.Value:
+    """Return the tombstone that replaces all ``values`` of a key, which has expired with ``deciding``.
 
-    For a counter, its metadata keeps the head's clear timestamp, so that a concurrent renewal of the TTL can
-    still win (``typed.py``).
+    For a counter, its metadata keeps the head's clear timestamp. If a concurrent head renews the TTL, readers
+    then ignore the tombstone, and apply only that clear timestamp (``typed.py``).
+
+    That is safe only if no other replaced value hides more. Suppose that the head clears up to 10, and a
+    concurrent DEL up to 30. After a renewal, the totals from between 10 and 30 would reappear. So such a
+    tombstone gets no metadata, and wins over a renewal.
     """
     metadata = b""
-    if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not _collection_kind(newest):
-        covered = [value for value in values if not _is_counter_value(value)]
-        if all(value.kind == typed.HEAD and _clear_order(value) <= _clear_order(newest) for value in covered):
-            metadata = _clear_timestamp(newest).to_bytes(8, "little")
-    return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
+    is_counter_head = deciding.kind == typed.HEAD and not _collection_kind(deciding)
+    if is_counter_head and deciding.expires_at_ms >= 0:
+        hiding = [value for value in values if not _is_counter_value(value)]
+        if all(
+            other.kind == typed.HEAD and _clear_order(other) <= _clear_order(deciding) for other in hiding
+        ):
+            metadata = _clear_timestamp(deciding).to_bytes(8, "little")
+    return deciding._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
 
 
 def expired_head(
@@ -193,9 +214,10 @@ def expired_head(
     (head,) = others
     if head.kind != typed.HEAD or head.stamp <= flushed_at or not 0 <= head.expires_at_ms <= now_ms:
         return None
-    kind, _, cleared_at, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, element=False)
-    if kind or has_total or cleared_at != _ended_at(head):
+    view = typed.look(stored, flushed_at, now_ms)
+    if view.kind or view.total is not None or view.cleared_at != _ended_at(head):
         return None
+    # The expiry hides all totals, so their entries go. The head's stays, as no total shares its actor.
     tombstone = _tombstone_of(head, others)
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [tombstone])
 
@@ -213,44 +235,56 @@ def prune_key(
 ) -> bytes:
     """Prune the version set of a key that is, or was, a counter or a collection.
 
+    The *deciding* value is the newest head, string or tombstone: the last word on the key's expiry or delete.
+    The live totals always stay. Of the other values, these do:
+
+        state of the key                    kept                       reason
+        all values are flushed              nothing                    the flush hides them on all replicas
+        live                                those that readers use     see the four rules above
+        ended before ``tombstone_horizon``  nothing                    all replicas know of the end
+        ended, not by its last head alone   all                        one tombstone would hide less
+        ended by the deciding value         that, as a tombstone       it hides older copies elsewhere
+
     Args:
         fold_horizon: Series that ended ten days before it are folded. The default is ``tombstone_horizon``.
         flushed_at, tombstone_horizon, entry_horizon: As for ``prune_string``.
     """
-    if len(values) == 1:
-        kind, *_ = typed.glance(stored, flushed_at, now_ms, element=False)
-        if kind:
-            # The key of most collections holds nothing but one head.
-            return versions.forget(stored, entry_horizon)
     view = typed.look(stored, flushed_at, now_ms)
+    if len(values) == 1 and view.kind:
+        # The key of most collections holds nothing but one head.
+        return versions.forget(stored, entry_horizon)
     # A view at time 0 has the clear timestamp as it would be without any expiry.
     cleared_by_writes_at = typed.look(stored, flushed_at, 0).cleared_at
     unflushed = [value for value in values if value.stamp > flushed_at]
     heads = [value for value in unflushed if value.kind == typed.HEAD]
     untyped = [value for value in unflushed if value.kind not in (typed.HEAD, typed.TOTAL)]
-    newest = max([*heads, *untyped], key=_expiry_order, default=None)
+    deciding = max([*heads, *untyped], key=_expiry_order, default=None)
+    is_live = bool(view.kind) or view.value is not None or view.total is not None
     kept: set[versions.Value]
-    if newest is None:
+    if deciding is None:
         kept = set()
-    elif view.kind or view.value or view.total is not None:
+    elif is_live:
         kept = {
-            newest,
+            deciding,
             *_heads_of_live_key(heads, cleared_by_writes_at),
             *_untyped_of_live_key(untyped, cleared_by_writes_at, tombstone_horizon),
         }
-    elif _ended_at(newest) < tombstone_horizon:
-        # The key is deleted or expired, and all replicas know.
+    elif _ended_at(deciding) < tombstone_horizon:
         kept = set()
-    elif newest.kind == typed.HEAD and not _ends_key_alone(newest, heads, untyped, view, flushed_at, now_ms):
-        # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
+    elif deciding.kind == typed.HEAD and not _ends_key_alone(
+        deciding, heads, untyped, view, flushed_at, now_ms
+    ):
         kept = {*heads, *untyped}
+    elif deciding.flags & versions.TOMBSTONE:
+        kept = {deciding}
     else:
-        kept = {newest if newest.flags & versions.TOMBSTONE else _tombstone_of(newest, values)}
+        kept = {_tombstone_of(deciding, values)}
     entries, totals = _folded(
         entries,
         live_totals(values, view.cleared_at),
         tombstone_horizon if fold_horizon is None else fold_horizon,
     )
+    # Values sort by their first two fields, the dot, which is also their order in an encoded set.
     remaining = sorted({*kept, *totals})
     if remaining == list(values):
         return versions.forget(stored, entry_horizon)
@@ -289,8 +323,9 @@ def _untyped_of_live_key(
     untyped: Sequence[versions.Value], cleared_by_writes_at: int, tombstone_horizon: int
 ) -> set[versions.Value]:
     """Return the strings and tombstones that a live counter or collection still needs."""
-    # The value that defines the clear timestamp. Only the tombstone of a renewed counter lies above that, and
-    # it holds a clear timestamp.
+    # This keeps the value whose timestamp is the clear timestamp. It also keeps the tombstone of an expired
+    # counter that a head has renewed. Such a tombstone at 50, with 10 in its metadata, makes the clear
+    # timestamp 10, so it lies above that timestamp and still defines it.
     kept = {value for value in untyped if value.stamp >= cleared_by_writes_at}
     # The last one may hide values on other replicas, so it stays until the horizon.
     last = max(untyped, key=_write_order, default=None)

@@ -2,24 +2,28 @@
 
 A version that was not purged is one that the replica has missed or lost. Client sessions need the difference
 to recognise a stale read, and restores to leave deleted data out. A missing version may have been purged if
-it is older than a *cutoff*. Too low a cutoff takes a purged version for a missed one: a read fails as stale,
-or a restore resurrects deleted data. Too high a cutoff lets a stale read pass, or a restore omit live data.
+its timestamp is strictly below a *cutoff*. Too low a cutoff takes a purged version for a missed one: a read
+fails as stale, or a restore resurrects deleted data. Too high a cutoff lets a stale read pass, or a restore
+omit live data.
 
 A *proof* (``node/purging``) shows that all members have all older writes. A *partial* one leaves out absent
-members, and purges only the records outside its *census*, the set that they may hold. These mechanisms
-contribute to a cutoff, where ``proofs`` is the ``ProofRecord``, which members gossip:
+members, and purges only the records outside its *census*, the set that they may hold. ``proofs`` is the
+``ProofRecord``, which members gossip. There are two cutoffs, each the greatest of the terms marked for it:
+``cluster_cutoff`` (C) for any key on any member, and ``key_cutoff`` (K) for one key on this replica.
 
-    mechanism       attribute                   covers        meaning
-    full proof      proofs.forgotten.stamp      the cluster   the last one by which some member purges
-    any proof       proofs.purged_anywhere      the cluster   the same, but including the partial ones
-                    proofs.purged_here          this node     only the partial ones in which it took part
-                    census.purged_before        this node     ``purged_here`` when this census was taken
-    horizon         proofs.horizon              the cluster   purged by age, or by a formerly single node
-                    store.horizon               this node     may be purged by age now
-    eviction        retentions, by bucket       this node     the last tombstone that a cache has removed
-                    store.backdating.evicted    this node     the limit for all caches (``timestamps.py``)
-    conversion      timestamp of `consistent`   the bucket    until then it may have been strongly consistent,
-                                                              and kept no tombstones
+    mechanism      attribute                  in    meaning
+    full proof     proofs.forgotten.stamp     C K   the last one by which some member purges
+    partial proof  proofs.purged_anywhere     C     the last proof of either kind by which some member purges
+                   proofs.purged_here           K   the same, of those in which this node took part
+                   census.purged_before         K   replaces ``purged_here`` for a record in the census: its
+                                                    value when the census was taken
+    horizon        proofs.horizon             C K   purged by age, or by a formerly single node
+                   store.horizon              C     matters only on a single node. In a cluster, ``node.py``
+                                                    keeps ``proofs.horizon`` or the full proof above it
+    eviction       retentions, by bucket      C K   the tombstones that a cache has removed on a node
+                   store.backdating.evicted     K   the limit for all caches of this node (``timestamps.py``)
+    conversion     timestamp of `consistent`  C K   until then the bucket may have been strongly consistent,
+                                                    and kept no tombstones
 
 A flush is not included, because it has its own timestamp. An expired value may vanish at any age, but its
 reader knows the expiry time (``client/contexts.py``).
@@ -75,7 +79,8 @@ class Purges:
         # A cache purges within seconds, and the nodes that have done so may have left. So assume the worst.
         if bucket.evicts:
             evicted = TIMESTAMP_MAX
-        # The horizon of a single node lies in the future.
+        # A single node purges tombstones without a proof, and raises ``proofs.horizon`` only when others join
+        # it. Until then its infinite ``store.horizon`` keeps a restore from resurrecting deleted keys.
         return self._with_common_purges(
             bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon)
         )
@@ -85,6 +90,9 @@ class Purges:
 
         It is rounded up to a whole millisecond. A context carries the cutoff minus one as its lower bound,
         whose logical bits are then all 1. That distinguishes a purge from a flush (``causality/context.py``).
+
+        ``store.horizon`` is left out, because a single node puts no cutoff into its contexts
+        (``coordinator/contexts.py``).
         """
         proofs = self._proofs
         census = self._store.census
@@ -92,9 +100,8 @@ class Purges:
         whole_record_cutoff = self._store.backdating.evicted if bucket.evicts else 0
         for purged in self.retentions:
             whole_record_cutoff = max(whole_record_cutoff, purged().get(bucket.name, 0))
-        # The current partial proof applies only to records outside its census. ``purged_with`` is empty
-        # unless some member has purged by a partial proof since the last full one.
-        partial_proof_cutoff = proofs.purged_here if proofs.purged_with else 0
+        # The current partial proof applies only to records outside its census.
+        partial_proof_cutoff = proofs.purged_here if proofs.has_partial_purge else 0
         if partial_proof_cutoff and census is not None and census.has(digest, name):
             whole_record_cutoff = max(whole_record_cutoff, census.purged_before)
             partial_proof_cutoff = 0

@@ -17,7 +17,7 @@ cdef class RecordContainer(DotSource):
         self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
     ) except? 0
     cpdef uint64_t update_earliest(self) except? 0
-    cpdef before_change(self, Record record, bint ends_key)
+    cpdef before_change(self, Record record, bint overwrites_key)
 
 
 @cython.final
@@ -43,21 +43,22 @@ cdef class Record:
     cdef _shown(self)
     cdef bint _exists(self) except -1
     cpdef put(self, payload, expires_at_ms=*, metadata=*, covers=*)
-    @cython.locals(fresh=uint64_t)
+    @cython.locals(fresh=uint64_t, key=Record, key_expires=bint)
     cpdef add(self, units)
     cpdef open(self, int kind, expires_at_ms=*)
     cpdef forget_expiry(self)
-    cdef bint _may_expire_fields(self) except -1
+    cdef bint _has_field_expiry_flag(self) except -1
+    cdef bint _can_all_fields_expire(self) except -1
     @cython.locals(is_string=bint)
     cpdef rewrite(self, payload, expires_if_new_ms)
     @cython.locals(encoded=cython.p_char)
     cdef bytes _metadata(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
-    cdef _renew_head(self, expires_at_ms, bint may_expire_fields)
+    cdef _renew_head(self, expires_at_ms, bint field_expiry_flag)
     @cython.locals(timestamp=uint64_t, known=uint64_t, current=bytes)
     cdef _write_head(
-        self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint may_expire_fields=*
+        self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint field_expiry_flag=*
     )
     @cython.locals(fresh=uint64_t)
     cdef uint64_t _ttl_timestamp(self, uint64_t known) except? 0
@@ -69,6 +70,6 @@ cdef class Record:
         may_repeat=bint
     )
     cdef uint64_t _write_timestamp(self, uint64_t set_max, covers, bint deletes, bint is_expiry_change) except? 0
-    cdef _change_to(self, bytes written, bint ends_key)
+    cdef _change_to(self, bytes written, bint overwrites_key)
     cdef int64_t _replaced_gone_at(self, current, covers) except? -2
     cdef _require_readable(self)

@@ -5,7 +5,8 @@ stores it later (``features/transactions/transaction.py``). The terms come from
 ``kernels/reference/typed.py``:
 
 - A key's *kind* is the type of its collection, such as a hash or a set. It is 0 for strings and counters.
-- A *view* is the visible state of a version set at a given time. A *glance* is the same as a few numbers.
+- A *view* is the visible state of a version set at a given time. ``_glance`` caches its numbers
+  without building it. Call that before reading a cached field, because each change invalidates them.
 - A *head* is a special value that holds a key's kind, creation time, expiry and clear timestamp.
 - ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden, after a flush,
   delete, overwrite or expiry.
@@ -39,7 +40,7 @@ _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
 _CREATED_NOW: Final = 0
 """In place of a creation timestamp: the head that is being written creates the collection."""
-_MAY_EXPIRE_FIELDS: Final = b"\1"
+_FIELD_EXPIRY_FLAG: Final = b"\1"
 """The metadata of a head with the flag of ``expect_field_expiry``."""
 _NO_FLAGS: Final = 0
 _STRING_VALUE: Final = 0
@@ -108,8 +109,14 @@ class RecordContainer(DotSource):
         """
         return 0
 
-    def before_change(self, record: Record, ends_key: bool) -> None:
-        """Called before a record changes. ``ends_key`` is True if the change hides the key's elements."""
+    def before_change(self, record: Record, overwrites_key: bool) -> None:
+        """Called before a record changes.
+
+        Args:
+            overwrites_key: The change writes a string or tombstone to a key, as SET and DEL do, which ends
+                any collection there. It is False for an element, an increment and a head, even if that head
+                raises the clear timestamp.
+        """
 
     def resolved(self, record: Record) -> bytes | None:
         """Return the result of the bucket's resolver for a key's siblings, or None to use the newest."""
@@ -118,6 +125,9 @@ class RecordContainer(DotSource):
 
 class Record:
     """The version set of one key, or of one element of a collection.
+
+    Three properties return what GET would. For a missing key, ``value`` (a ``versions.Value``) and ``shown``
+    (its payload) are None, and ``payload`` is ``b""``.
 
     Attributes:
         bucket, key, name, digest: The bucket's name, the key, the record's encoded name, and its digest
@@ -132,7 +142,8 @@ class Record:
         now_ms: The wall clock time against which expiries are checked.
         container: The transaction or store that the record belongs to. Without one, its collection counts as
             empty.
-        collection: The container's state for the elements of a key.
+        collection: The transaction's state for the elements of a key, or None. It is opaque here, except for
+            ``may_expire_fields()`` (``features/collections/used_elements.py``).
         seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_glance``.
         changed: ``encoded`` has changes that must be written.
         is_current: The transaction need not validate the record against other replicas.
@@ -229,7 +240,7 @@ class Record:
         """The payload of the string that ``_glance`` has found, or the resolver's result for siblings."""
         if self._payload is None and self._value_stop:
             encoded = self.encoded
-            # Bytes 4 and 5 of a version set count its values.
+            # Bytes 4 and 5 count the values, in the fixed format of ``kernels/reference/versions.py``.
             has_siblings = encoded[4] != 1 or encoded[5] != 0
             if has_siblings and self.parent is None and self.container is not None:
                 self._payload = self.container.resolved(self)
@@ -336,6 +347,12 @@ class Record:
     ) -> None:
         """Write a value that supersedes those in the causal context ``covers``, or by default all values.
 
+            covers      eventually consistent bucket        strongly consistent bucket
+            None        supersedes all values               supersedes all values
+            empty       supersedes none: adds a sibling     supersedes all values
+            not empty   supersedes those that it has seen   the same as None, but a ``delete`` does nothing
+                                                            if the context has not seen the value
+
         An unreadable record may be overwritten blindly, because that loses nothing that could still be read.
 
         Raises:
@@ -358,7 +375,12 @@ class Record:
         return encoded[self._metadata_at : self._payload_at]
 
     def add(self, units: int) -> None:
-        """Add to a counter (``amounts.py``). Concurrent increments all count. Raises as ``open``."""
+        """Add to a counter (``amounts.py``). Concurrent increments all count.
+
+        Raises:
+            WrongType: The key is a collection.
+            ClockError, CorruptRecord, LimitReached: As for ``put`` and ``value``.
+        """
         self._glance()
         if self.seen_kind:
             if self._exists():
@@ -370,7 +392,10 @@ class Record:
             resolved = self._string_payload()
             if resolved != self.encoded[self._payload_at : self._value_stop]:
                 self._write(resolved or b"", self._expires_at_ms, self._metadata())
+        # This refreshes the parent's cache too. An increment does not change the key's expiry.
         self._glance()
+        key = self if self.parent is None else self.parent
+        key_expires = key._expires_at_ms != -1
         fresh = fresh_timestamp(self.dot_source, max(versions.timestamp_max(self.encoded), self.cleared_at))
         # Two timestamps are backdated; 0 means not at all. The start of a new series is, so that a concurrent
         # SET resets it. The increment's dot is, because the next update must rank above that dot.
@@ -384,9 +409,8 @@ class Record:
         )
         if len(written) > _FEW_TOTALS_BYTES:
             written = counters.within_limits(written)
-        self._change_to(written, ends_key=False)
-        key = self if self.parent is None else self.parent
-        if key._expires_at_ms != -1:
+        self._change_to(written, overwrites_key=False)
+        if key_expires:
             key.extend_expiry_over(fresh)
 
     def extend_expiry_over(self, timestamp: int) -> None:
@@ -397,7 +421,7 @@ class Record:
         """
         expires_at_ms = self.expires_at_ms
         if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
-            self._renew_head(expires_at_ms, typed.may_expire_fields(self.encoded))
+            self._renew_head(expires_at_ms, self._has_field_expiry_flag())
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -408,7 +432,7 @@ class Record:
         self._glance()
         if self.seen_kind == kind:
             # If all fields of a hash have expired, the new field starts a new hash without the old expiry.
-            if self._expires_at_ms != -1 and typed.may_expire_fields(self.encoded) and not self._exists():
+            if self._expires_at_ms != -1 and self._has_field_expiry_flag() and not self._exists():
                 self.expire(expires_at_ms)
             return
         if self._exists():
@@ -436,10 +460,14 @@ class Record:
             return
         if not self._exists():
             self.expire(-1)
-        elif self._may_expire_fields():
+        elif self._can_all_fields_expire():
             self.expect_field_expiry()
 
-    def _may_expire_fields(self) -> bool:
+    def _has_field_expiry_flag(self) -> bool:
+        """Return True if a head stores the flag of ``expect_field_expiry``."""
+        return typed.may_expire_fields(self.encoded)
+
+    def _can_all_fields_expire(self) -> bool:
         """Return True if the key is a hash whose fields may all expire, which would leave it empty."""
         if self.seen_kind != _HASH or not self._exists() or self.collection is None:
             return False
@@ -452,9 +480,9 @@ class Record:
         a live field only if the head has this flag.
         """
         self._glance()
-        if self._expires_at_ms != -1 and not typed.may_expire_fields(self.encoded):
+        if self._expires_at_ms != -1 and not self._has_field_expiry_flag():
             created = typed.created(self.encoded, _HASH)
-            self._write_head(_HASH, created, self._expires_at_ms, clear_timestamp=0, may_expire_fields=True)
+            self._write_head(_HASH, created, self._expires_at_ms, clear_timestamp=0, field_expiry_flag=True)
 
     def expire_field(self, expires_at_ms: int, proven: int) -> None:
         """Set the expiry of a live hash field, or remove it with -1. Raises as ``put``.
@@ -469,7 +497,7 @@ class Record:
         written = field_heads.with_expiry(
             self.encoded, view, dot_source.actor, timestamp, expires_at_ms, purged_before
         )
-        self._change_to(versions.forget(written, dot_source.horizon), ends_key=False)
+        self._change_to(versions.forget(written, dot_source.horizon), overwrites_key=False)
         if self.parent is not None:
             self.parent.extend_expiry_over(timestamp)
 
@@ -480,16 +508,16 @@ class Record:
         """
         self._glance()
         if self.seen_kind or self._has_total:
-            self._renew_head(expires_at_ms, expires_at_ms != -1 and self._may_expire_fields())
+            self._renew_head(expires_at_ms, expires_at_ms != -1 and self._can_all_fields_expire())
         elif (payload := self._string_payload()) is not None:
             metadata = self._metadata()
             self._write(payload, expires_at_ms, metadata, covers=None, flags=_NO_FLAGS, is_expiry_change=True)
 
-    def _renew_head(self, expires_at_ms: int, may_expire_fields: bool) -> None:
+    def _renew_head(self, expires_at_ms: int, field_expiry_flag: bool) -> None:
         """Write a head that keeps the key's kind, creation timestamp and clear timestamp."""
         kind = self.seen_kind
         created = typed.created(self.encoded, kind)
-        self._write_head(kind, created, expires_at_ms, clear_timestamp=0, may_expire_fields=may_expire_fields)
+        self._write_head(kind, created, expires_at_ms, clear_timestamp=0, field_expiry_flag=field_expiry_flag)
 
     def _write_head(
         self,
@@ -497,14 +525,16 @@ class Record:
         created: int,
         expires_at_ms: int,
         clear_timestamp: int = 0,
-        may_expire_fields: bool = False,
+        field_expiry_flag: bool = False,
     ) -> None:
-        """Write a new head with the key's kind, clear timestamp and expiry. It replaces all dead values.
+        """Write a new head with the key's kind, clear timestamp and expiry.
+
+        It replaces all values, except the live totals and the base value of a counter.
 
         Args:
             created: The creation timestamp of the collection, or ``_CREATED_NOW``.
             clear_timestamp: Elements at or below this timestamp are hidden, besides those that already are.
-            may_expire_fields: See ``expect_field_expiry``.
+            field_expiry_flag: See ``expect_field_expiry``.
         """
         self._glance()
         current = self.encoded
@@ -516,9 +546,8 @@ class Record:
         if created == _CREATED_NOW:
             created = timestamp
         actor = self.dot_source.actor
-        metadata = _MAY_EXPIRE_FIELDS if may_expire_fields else b""
+        metadata = _FIELD_EXPIRY_FLAG if field_expiry_flag else b""
         if self._value_stop or self._has_total:
-            # The live totals and the base value of a counter stay beside the new head.
             entries, values = versions.decode(current)
             parts = counters.live_parts(values, self._cached_view())
             if not kind:
@@ -531,7 +560,7 @@ class Record:
             written = versions.replace(
                 current, actor, timestamp, _NO_FLAGS, _HEAD_VALUE, expires_at_ms, metadata, payload
             )
-        self._change_to(written, ends_key=False)
+        self._change_to(written, overwrites_key=False)
 
     def _ttl_timestamp(self, known: int) -> int:
         """Return the backdated timestamp for the head of a counter or field."""
@@ -606,9 +635,11 @@ class Record:
             # Each start of a node adds an actor. A single node may prune the entries of old actors at once.
             # In a cluster they stay until the horizon, because other replicas may have the replaced values.
             written = versions.forget(written, self.dot_source.horizon)
-        self._change_to(written, ends_key=self.parent is None)
-        if self.parent is not None and not deletes and self.parent._expires_at_ms != -1:
-            self.parent.extend_expiry_over(timestamp)
+        self._change_to(written, overwrites_key=self.parent is None)
+        if self.parent is not None and not deletes:
+            self.parent._glance()
+            if self.parent._expires_at_ms != -1:
+                self.parent.extend_expiry_over(timestamp)
 
     def _write_timestamp(
         self, set_max: int, covers: versions.Entries | None, deletes: bool, is_expiry_change: bool
@@ -638,10 +669,10 @@ class Record:
         may_repeat = self.changed and covers is None and set_max > hidden_through
         return self.container.timestamp_of_write(self, max(key_max, context_max), fresh, deletes, may_repeat)
 
-    def _change_to(self, written: bytes, ends_key: bool) -> None:
+    def _change_to(self, written: bytes, overwrites_key: bool) -> None:
         """Replace ``encoded``. Every change ends here, so that the container can undo it."""
         if self.container is not None:
-            self.container.before_change(self, ends_key)
+            self.container.before_change(self, overwrites_key)
         self.encoded = written
         self.readable = True
         self.changed = True
@@ -667,14 +698,14 @@ class Record:
             raise CorruptRecord("the stored record of this key cannot be read")
 
 
-def require_values(record: Record) -> None:
+def reject_collection(record: Record) -> None:
     """Raise ``WrongType`` for a collection. Unlike SET, a write with a context must not replace one."""
     if record.readable and record.kind and record.exists:
         raise WrongType
 
 
 def _has_unseen_value(stored: bytes, covers: versions.Entries) -> bool:
-    """Return True if a version set has more than a causal context covers. An empty context covers all."""
+    """Return True if a client has sent a context, and a version set has more than that covers."""
     return bool(covers) and versions.discard(stored, covers) != versions.discard(b"", covers)
 
 

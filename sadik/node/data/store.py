@@ -18,14 +18,15 @@ removal differ in who else learns of it:
                       and so have not changed for clients
 
 All three subtract the records from the trees. So callers pass only records that the trees count: none of a
-strongly consistent bucket, and none in a space that a flush has retired (``trees.covered_bucket``).
+strongly consistent bucket, and none in a space that a flush has retired (``trees.covered_bucket``). Only
+``remove`` also drops the observer's state of the removed keys (``forget_empty``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from sadik.causality.clock import WALL_MS_MAX, HybridClock
+from sadik.causality.clock import TIMESTAMP_MAX, WALL_MS_MAX, HybridClock
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.listeners import Listeners
@@ -49,6 +50,9 @@ Address = tuple[bytes, ...]
 BucketAddress = tuple[Bucket, *tuple[bytes, ...]]
 """An address that has the ``Bucket`` object in place of the bucket's name."""
 
+HORIZON_ALONE = TIMESTAMP_MAX
+"""The ``Store.horizon`` of a node that holds its keys alone, and so need keep nothing for other replicas."""
+
 _PAGE_BYTES = 4 * 1024 * 1024
 
 
@@ -57,7 +61,7 @@ class Store(BatchStore):
 
     Attributes:
         horizon: Tombstones and clock entries below this timestamp may be purged by age, without a proof
-            (``purging/horizon.py``). On a single node it lies in the future.
+            (``purging/horizon.py``). On a single node it is ``HORIZON_ALONE``.
         proven: The result of the last full purge proof (``node/purging``). Every replica durably has every
             write below this timestamp, and no older copy can arrive. It is 0 while purging is suspended, and
             while there is a census.
@@ -65,8 +69,8 @@ class Store(BatchStore):
         on_removed: Called with the digests of removed records.
         on_ended: Called with the digests of keys whose collections a merge has ended, or whose elements
             hints have delivered. The listener revives a collection that has elements newer than its delete.
-        on_gap: Called with the bucket's name if a merge revives a collection whose elements this node may
-            already have removed.
+        on_gap: Called with the bucket's name if a merge renews an expired collection, whose elements this
+            node may already have removed.
     """
 
     def __init__(
@@ -81,18 +85,23 @@ class Store(BatchStore):
         horizon: int,
         clock_offset_max_ms: int,
         value_bytes_max: int = VALUE_BYTES_MAX,
-        in_flight_ms: int = 0,
+        reach_ms: int = 0,
     ) -> None:
         super().__init__(
             engine, buckets, clock, hybrid, entropy, read_bytes_max, value_bytes_max, clock_offset_max_ms
         )
-        self.backdating.reach_ms = min(in_flight_ms, WALL_MS_MAX)
+        self.backdating.reach_ms = min(reach_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
         self.census: Census | None = None
         self.on_removed: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_ended: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_gap: Listeners[[bytes]] = Listeners()
+
+    @property
+    def is_only_replica(self) -> bool:
+        """True if no other node holds, or has held and not yet dropped, a copy of this node's keys."""
+        return self.horizon == HORIZON_ALONE
 
     @property
     def proven_outside_census(self) -> int:
@@ -117,6 +126,7 @@ class Store(BatchStore):
         for i, due_ms in enumerate(due):
             if due_ms == DUE_REVIVED:
                 self.on_gap(self.buckets.of_record(batch.name(i)).name)
+        # A ``due`` of ``now_ms`` marks an ended collection (see ``DUE_REVIVED``).
         # This includes a value that happens to expire at ``now_ms``, which only costs a needless check.
         if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
             self.on_ended(ended)

@@ -3,7 +3,8 @@
 FLUSHDB hides the values whose timestamps are not above its own. If the wall clock went back across a restart,
 its timestamp could lie below stored ones, and it would answer OK and hide nothing. So it takes a timestamp
 above this bound, or fails with the reason. The bound is stored in the engine's system table. It is raised a
-little ahead, before the write that needs it, so the log has both in that order.
+little ahead, before the write that needs it, so the log has both in that order. A power failure before the
+next fsync may still lose the bound and keep the write. The bound then lags until the next write raises it.
 
 This module is compiled (``timestamp_bound.pxd``).
 """
@@ -45,8 +46,8 @@ class TimestampBound:
     def cover(self, timestamp: int) -> None:
         """Raise the stored bound above ``timestamp`` if necessary.
 
-        The bound always exceeds ``timestamp``. Its lead beyond that ends below the greatest timestamp that
-        may be issued now. Otherwise a sequence of restarts, each with a flush, would drive the timestamps
+        The bound always exceeds ``timestamp``. It is set further ahead, but that lead stays below
+        ``HybridClock.limit``. Otherwise a sequence of restarts, each with a flush, would drive the timestamps
         away from the wall clock.
 
         Cost: one comparison, and a few small records per second while there are writes.

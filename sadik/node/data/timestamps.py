@@ -3,10 +3,11 @@
 Each write first draws a ``fresh`` timestamp from the clock, above ``known``: the greatest timestamp that the
 write must supersede. An update (read-modify-write) is then *backdated*, to just above ``known``. Otherwise an
 APPEND could beat a concurrent SET that it has missed, and the key would end as if that SET had never
-happened. The result always lies above ``known``, at or above a lower limit, and at or below ``fresh``:
+happened. The result lies above ``known``, and at or above a lower limit. ``fresh`` caps it, and wins over
+that limit:
 
     write                             lower limit                      chosen by
-    blind, such as SET or HSET        shared by its command or EXEC    ``timestamp_of_write``
+    blind, such as SET or HSET        the first of its command or EXEC ``timestamp_of_write``
     update of a string or field       ``Backdating.earliest``          ``timestamp_of_write``
     dot of an increment               ``Backdating.earliest``          ``typed.increment``
     start of a series of increments   ``series_earliest`` (fence.py)   ``typed.increment``
@@ -64,6 +65,7 @@ def fresh_timestamp(source: DotSource, key_max: int, context_max: int = 0) -> in
         # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
         # own clock is wrong, in which case the next call raises.
         source.timestamp_above(0)
+        # A dot need be unique only within its record, so this timestamp can bypass the source.
         return key_max + 1
 
 
@@ -95,9 +97,12 @@ class Backdating:
     """Limits how far back an update's timestamp may lie.
 
     An update must stay above each write that some replicas have purged, because another replica may still
-    have that write, which would hide the update. So ``earliest`` lies above the horizon and above the purged
-    evictions, a proof's timestamp stays ``reach_ms`` behind the clocks, and the dot of a value that expires
-    without a tombstone is kept until ``kept_until_ms``.
+    have that write, which would hide the update. Three rules ensure this:
+
+    * ``earliest`` lies above the horizon and above the purged evictions.
+    * A proof's timestamp stays ``reach_ms`` behind the clocks (``purging/leader.py``).
+    * The dot of a value that expires without a tombstone is kept until ``kept_until_ms``
+      (``garbage_collection/collector.py``).
 
     Attributes:
         reach_ms: The most by which an update is backdated: the request timeout plus the allowed clock offset.
@@ -111,7 +116,7 @@ class Backdating:
 
     def earliest(self, now_ms: int, horizon: int, is_cache: bool) -> int:
         """Return the lowest timestamp that an update may get if it runs now."""
-        # A single node's horizon is the greatest timestamp, so ``min`` keeps the result within 64 bits.
+        # A single node has the horizon ``HORIZON_ALONE``, so ``min`` keeps the result within 64 bits.
         purged = max(horizon, self.evicted) if is_cache else horizon
         oldest_ms = max(0, now_ms - self.reach_ms)
         return max(oldest_ms << _LOGIC_BITS, min(purged, _TIMESTAMP_MAX - 1) + 1)

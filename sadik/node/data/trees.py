@@ -163,7 +163,7 @@ class Trees:
         self.rebuilds += 1
 
     def begin_scan(self, scan: FullScan) -> None:
-        """Empty the trees for a scan that has just started."""
+        """Empty the discarded trees for a scan that has just started."""
         self.forests.clear()
         self.scan = scan
 
@@ -191,7 +191,8 @@ class Trees:
         """Retire the space of a flushed bucket with ``n`` replicas, and subtract its keys from the trees.
 
         A small space is subtracted at once, and a large one by ``subtract_step``. Until then, a write to a
-        key still finds the old record in the engine, so that write subtracts it.
+        key still finds the old record in the engine, so that write subtracts it. The caller retires a
+        bucket's keys and its elements, which are two spaces, one after the other.
 
         Raises:
             StorageError: The engine refused.
@@ -218,9 +219,10 @@ class Trees:
 
     def retire_all(self, engine: Engine) -> None:
         """Retire the spaces of all flushed buckets at once, and rebuild the trees instead of subtracting."""
-        while self.retiring:
-            space, _ = self.retiring.popitem()
+        for space in reversed(list(self.retiring)):
+            # If the engine raises, this space stays in ``retiring``, so the trees are not compared.
             engine.retire(space)
+            del self.retiring[space]
         self.rebuild()
 
     def _whole_space(self, engine: Engine, space: int) -> list[Entry] | None:

@@ -7,9 +7,9 @@
 * A tombstone is purged once a proof shows that every replica has it (``Store.proven``), or by age once it is
   below the *horizon* (``Store.horizon``). ``node/purging`` computes both. A clock entry without values is
   dropped when no other replica can hold what it covers.
-* While a node is down, ``Store.proven`` is 0, and a *partial* proof (``Census.proven``) takes its place. That
-  allows only the removal of whole records outside the *census*, the set that the absent node may hold. The
-  sweep applies it, and the pruning in this file does not.
+* ``Store.proven`` is 0 while purging is suspended, and while a node is down. A *partial* proof
+  (``Census.proven``) then allows only the removal of whole records outside the *census*, the set that the
+  absent node may hold. The sweep and ``without_purgeable`` apply it, and ``_prune_set`` does not.
 * A key with nothing left is removed from the engine.
 
 Expired keys are found by their deadlines (``Store.deadlines``), and tombstones by their flag
@@ -70,9 +70,9 @@ class Horizons(NamedTuple):
     """The timestamps below which a key's garbage may be purged. They differ in the evidence that they need.
 
     Attributes:
-        tombstones: The proof, or else ``by_age``.
-        clock_entries: The proof, or else ``Store.horizon``. On a single node that lies in the future, so the
-            entries go at once.
+        tombstones: The greater of the proof and ``by_age``.
+        clock_entries: The greater of the proof and ``Store.horizon``. On a single node that is infinite, so
+            the entries go at once.
         by_age: Both ``horizon_ms`` old and below ``Store.horizon``, which does not advance while a node is
             down. Old totals of counters are folded below it.
     """
@@ -88,7 +88,11 @@ def _has_expired(stored: bytes, as_of_ms: int) -> bool:
 
 
 def _needs_no_tombstone(stored: bytes, as_of_ms: int) -> bool:
-    """Return True if a set has values, and they and all that they have replaced have expired."""
+    """Return True if a set has values, and they and all that they have replaced have expired.
+
+    ``all_gone_at`` is the last expiry in a set whose actors are all ephemeral. It is -1 for any other set,
+    and 0 without values. Tombstones with an expiry count as values, such as those of ``_keep_recent_dots``.
+    """
     return 0 < versions.all_gone_at(stored) <= as_of_ms
 
 
@@ -100,14 +104,24 @@ def _expiry_of(entry: Entry, bucket: Bucket) -> int:
 class Collector:
     """The garbage collector of one node.
 
-    ``features/collections/collector.py`` extends it for elements. It overrides ``collected``,
-    ``has_cleared``, ``_expire_step``, ``_expire_keys``, ``_tombstone_for``, ``_prune_page``, ``_can_skip``,
-    ``_prune_entry``, ``_prune_set`` and ``_write``, and replaces ``_tombstones``. It also calls
-    ``_expire_page``, ``_read_due``, ``_expire_records``, ``_schedule``, ``_to_leaders`` and ``_horizons``.
+    ``features/collections/collector.py`` extends it for elements. Methods that it overrides are starred, and
+    their docstrings say what an override must do. It also replaces ``_tombstones`` by a sweeper of its own.
+
+        deadlines   expire > _expire_step* > _expire_page > _expire_keys* > _expire_records, which calls
+                    _tombstone_for* or _prune_set*, and then _write*
+        sweep       expire > _expire_step* > ``TombstoneSweeper.step``
+        full scan   prune_page > _prune_page* > _can_skip*, _prune_entry* > _prune_set*, and then _write*
+        others      collected*, has_cleared*, and without_purgeable > _prune_set*
+
+    No step awaits between its read and its write, so the entries that it has read are still the stored ones.
+
+    A *deadline* is an entry of ``Store.deadlines``, the in-memory queue of the times at which to look at a
+    record again. ``_expire_page`` takes deadlines out, so a record that still has an expiring value
+    afterwards needs a new one. A needless or duplicate deadline costs only a read.
 
     Attributes:
-        is_first_scan: ``Store.deadlines``, the in-memory queue of expiry times, is incomplete until the next
-            full scan ends. That scan fills it.
+        is_first_scan: ``Store.deadlines`` is incomplete until the next full scan ends, which fills it. This
+            holds after a start, and again whenever the queue is discarded or the keys' digests change.
         is_scanning: A scan has begun with ``begin_scan``, and is still valid.
         reduced: The number of version sets that were pruned, but not removed.
         expired: The number of keys whose TTL has elapsed.
@@ -142,7 +156,10 @@ class Collector:
     def has_cleared(self, since_ms: int) -> bool:
         """Return True if all data that was deleted or expired at ``since_ms`` is removed.
 
-        The first call starts that work. Until it is done, no replica may purge the tombstones of that time.
+        Callers poll this. Once the deadlines are complete, a call also requests the sweep that it waits for.
+        An override adds its own unfinished work. Until all is done, no replica may purge the tombstones of
+        that time.
+
         Suppose that one purges the tombstone of a deleted collection, and a client recreates the key there.
         The new record would replace the tombstone on this node, and the old elements here would reappear.
         """
@@ -173,8 +190,9 @@ class Collector:
             self.is_first_scan = True
 
     def _prune_page(self, page: Sequence[Entry], as_of_ms: int) -> None:
+        """Prune a page that is in digest order. An override must call this, and may add work after it."""
         if self.is_first_scan:
-            self._schedule_expiry(page, as_of_ms)
+            self._schedule_next_expiries(page, as_of_ms)
         records = self._with_buckets(page)
         self._to_leaders([entry for entry, bucket in records if bucket.is_strong], as_of_ms)
         pruned = [
@@ -208,10 +226,12 @@ class Collector:
         return True
 
     def _expire_step(self, as_of_ms: int) -> bool:
+        """Do a bounded piece of work; False if there was none. An override must run both of these parts."""
         # `|` runs both, so that a backlog of expired keys does not starve the tombstone sweep.
         return self._expire_page(as_of_ms) | self._tombstones.step(as_of_ms)
 
     def _expire_page(self, as_of_ms: int) -> bool:
+        """Take a page of passed deadlines out of the queue, and prune their records; False if none."""
         first_ms = self._store.deadlines.first
         digests = self._store.deadlines.take(as_of_ms, _PAGE_KEYS)
         if digests:
@@ -219,7 +239,11 @@ class Collector:
         return bool(digests)
 
     def _expire_keys(self, digests: bytes, first_ms: int, as_of_ms: int) -> None:
-        """Prune the records whose deadlines have passed since ``first_ms``."""
+        """Prune the records whose deadlines have passed since ``first_ms``.
+
+        An override reads them with ``_read_due``. It passes each to ``_expire_records``, or must itself come
+        back to it later, because its deadline has left the queue.
+        """
         with self._read_due(digests, first_ms) as records:
             self._expire_records(records, as_of_ms)
 
@@ -230,11 +254,11 @@ class Collector:
             store = self._store
             entries = store.cold_reads.in_step(partial(store.engine.entries, digests, _PAGE_BYTES))
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
-                digests = self._defer(digests, entries[-1].digest, due_ms)
+                digests = self._put_back(digests, entries[-1].digest, due_ms)
             # A key that was written several times may have several deadlines.
             yield self._with_buckets({entry.digest: entry for entry in entries}.values())
         except (ColdRead, StorageError):
-            self._defer(digests, b"", due_ms)
+            self._put_back(digests, b"", due_ms)
             raise
 
     def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], as_of_ms: int) -> None:
@@ -245,7 +269,7 @@ class Collector:
         for entry, bucket in records:
             stored = entry.value or b""
             if bucket.is_strong:
-                self._check_again(entry, bucket, as_of_ms)
+                self._schedule_leader_retry(entry, bucket, as_of_ms)
                 waiting.append(entry)
                 continue
             # An `lww` bucket needs a tombstone, because its merges drop values that may expire later.
@@ -265,16 +289,20 @@ class Collector:
             waiting.append(entry)
         self._to_leaders([entry for entry, bucket in records if bucket.is_strong], as_of_ms)
         self._write(changed, as_of_ms)
-        self._schedule_expiry(waiting, as_of_ms)
+        self._schedule_next_expiries(waiting, as_of_ms)
 
     def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, as_of_ms: int) -> bytes | None:
-        """Prune an expired record by a shortcut, or return None if it needs ``_prune_set``."""
+        """Return the version set of one tombstone that replaces a due record; None to use ``_prune_set``.
+
+        This shortcut serves the common case: a counter or collection whose only head has expired.
+        """
         return pruning.expired_head(entry.value or b"", *decoded, bucket.flushed_at, as_of_ms)
 
     def _schedule(self, digests: Sequence[bytes], due_ms: int) -> None:
+        """Give some records a deadline."""
         self._store.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
 
-    def _check_again(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> None:
+    def _schedule_leader_retry(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> None:
         """Recheck an expired record with exponential backoff, because its leader may fail to remove it."""
         if 0 <= (expiry_ms := _expiry_of(entry, bucket)) <= as_of_ms:
             self._schedule([entry.digest], as_of_ms + max(GRACE_MS, as_of_ms - expiry_ms))
@@ -284,15 +312,15 @@ class Collector:
         if entries:
             self.expired += self._collect_strong(entries, as_of_ms)
 
-    def _defer(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
-        """Defer the digests after ``last``, or all if it is empty, to the next step; returns the others."""
+    def _put_back(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
+        """Put the deadlines after the digest ``last`` back, or all if it is empty. Returns the others."""
         offsets = range(0, len(digests), DIGEST_BYTES)
         stop = next((at + DIGEST_BYTES for at in offsets if last and digests.startswith(last, at)), 0)
         count = (len(digests) - stop) // DIGEST_BYTES
         self._store.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
         return digests[:stop]
 
-    def _schedule_expiry(self, entries: Iterable[Entry], as_of_ms: int) -> None:
+    def _schedule_next_expiries(self, entries: Iterable[Entry], as_of_ms: int) -> None:
         """Schedule some entries for the time at which their next value expires."""
         times = [(versions.next_expiry(entry.value or b"", as_of_ms), entry.digest) for entry in entries]
         if due := [(time, digest) for time, digest in times if time >= 0]:
@@ -300,7 +328,10 @@ class Collector:
             self._store.deadlines.add(len(due), digests, array("q", [time for time, _ in due]))
 
     def _write(self, changes: Changes, as_of_ms: int) -> Changes:
-        """Store pruned version sets, and remove the empty ones. Returns the changes that were applied."""
+        """Store pruned version sets, and remove the empty ones. Returns the changes that were applied.
+
+        These may differ from ``changes``, so an override must call this, and act only on its result.
+        """
         removals: list[tuple[Entry, bytes]] = []
         dead: list[tuple[Entry, bytes]] = []
         living: list[tuple[Entry, bytes]] = []
@@ -352,11 +383,11 @@ class Collector:
         key. The update is backdated, and may fall below the removed value. A replica that still has that
         value would then hide the update. The tombstone keeps the update's timestamp above it until
         ``kept_until_ms``, when backdating can no longer reach that far.
+
+        The record is thus removed in two passes. The first writes tombstones that keep the values' expiries,
+        and sets a deadline. At that deadline ``_needs_no_tombstone`` still holds, and the second removes it.
         """
-        # Only a single node has a horizon in the future.
-        wall_ms = as_of_ms + GRACE_MS
-        is_only_replica = self._store.horizon > timestamp_at(wall_ms + self._horizon_ms)
-        if is_only_replica:
+        if self._store.is_only_replica:
             return changes
         adjusted: list[tuple[Entry, bytes]] = []
         for entry, remaining in changes:
@@ -379,7 +410,11 @@ class Collector:
         return [(entry, bucket) for entry, bucket in pairs if entry.value and bucket.owns_space(entry.space)]
 
     def _can_skip(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bool:
-        """Return True if the full scan should leave a record as it is."""
+        """Return True if the full scan should leave a record as it is.
+
+        Here that is a *lasting value*: one unflushed string without an expiry or other clock entries, which
+        has no garbage. An override that skips a record with garbage must have it pruned in another way.
+        """
         return versions.is_lasting_value(entry.value or b"", bucket.flushed_at)
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, as_of_ms: int) -> bytes:
@@ -424,7 +459,11 @@ class Collector:
         as_of_ms: int,
         ignores_outages: bool = False,
     ) -> bytes:
-        """Return a version set without its garbage; ``b""`` if nothing is left."""
+        """Return a version set without its garbage; ``b""`` if nothing is left.
+
+        It must not change the store, because ``without_purgeable`` calls it for sets that are not stored. An
+        override may always keep more, by returning ``stored``.
+        """
         entries, values = decoded
         horizons = self._horizons(values, as_of_ms, ignores_outages)
         limits = {

@@ -40,7 +40,7 @@ def select_candidates(
     name_lengths = memoryview(page.name_lengths).cast("I").tolist()
     value_lengths = memoryview(page.value_lengths).cast("I").tolist()
     wanted, name_stop, value_stop = [], 0, 0
-    # The bucket of the previous record. `space` is the engine's label of its elements, or 0 to ignore them.
+    # The bucket of the previous record. `space` is that of its elements, or 0 to ignore them.
     bucket, is_strong, space = b"", False, 0
     for at in range(page.taken):
         name_at, name_stop = name_stop, name_stop + name_lengths[at]
@@ -53,8 +53,8 @@ def select_candidates(
         is_key = key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop
         if not is_wanted and space and is_key:
             # One element suffices, so the scan is limited to 1 record and 1 byte.
-            first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
-            is_wanted = bool(scan(first, last, 1, 1, space))
+            after, last = range_of(_part(digests, 16 * at, 16 * at + 16))
+            is_wanted = bool(scan(after, last, 1, 1, space))
         if is_wanted:
             wanted.append(_part(digests, 16 * at, 16 * at + 16))
     return b"".join(wanted)

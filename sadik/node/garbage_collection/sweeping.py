@@ -30,7 +30,7 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 _STRONG_INTERVAL_NS: Final = 60_000_000_000
 """Strongly consistent buckets need no proof, so a timer starts their sweeps."""
 _TOMBSTONE_NS: Final = 50_000
-"""The expected time per tombstone. A sweep's time beyond that is *wasted*, as if it reads live keys too."""
+"""The expected time per tombstone. A sweep's time beyond that is *wasted*, for example on live keys."""
 _REST_FACTOR: Final = 20
 """The pause after a sweep is this many times as long as its wasted time."""
 _REST_MAX_NS: Final = 600_000_000_000
@@ -40,7 +40,7 @@ _LONG_REST_NS: Final = 120_000_000_000
 """The pause after such a long sweep, unless ``has_swept`` requests the next one."""
 
 ToLeaders = Callable[[Sequence[Entry], int], None]
-"""Passes records of strongly consistent buckets to their leaders, with the current time."""
+"""Passes records of strongly consistent buckets to their leaders, with the time as of which values expire."""
 
 
 class TombstoneSweeper:
@@ -69,7 +69,7 @@ class TombstoneSweeper:
         self._ended_ns = self._clock.monotonic_ns()
 
     def has_swept(self, since_ms: int) -> bool:
-        """Return True if a sweep has checked all keys that were dead at a time; otherwise request one."""
+        """Return True if a sweep has checked all keys that were dead at ``since_ms``, or request one."""
         now_ms = self._clock.wall_ms()
         if now_ms < self._requested_ms:
             # The clock was set back.
@@ -80,7 +80,7 @@ class TombstoneSweeper:
         self._requested_ms = max(self._requested_ms, min(since_ms, now_ms))
         return False
 
-    def step(self, now_ms: int) -> bool:
+    def step(self, as_of_ms: int) -> bool:
         """Read a page of dead records; False if no sweep is due. After an error it is read again."""
         if self._after is None and not self._begin():
             return False
@@ -98,7 +98,7 @@ class TombstoneSweeper:
             bucket = self._store.buckets.of_record(entries[0].name)
             # A space that the bucket no longer has was flushed, and is discarded as a whole.
             if bucket.owns_space(space) and bucket.is_strong:
-                self._to_leaders(entries, now_ms)
+                self._to_leaders(entries, as_of_ms)
             elif bucket.owns_space(space):
                 gone += self._purgeable(entries, bucket)
         self._store.remove(gone)
@@ -162,6 +162,7 @@ class TombstoneSweeper:
                 if census.may_purge((entry.digest, entry.name, entry.value or b""), proven)
             ]
         if entries[0].space & ELEMENTS:
+            # An element is backdated by less than the proof's margin, and hides no other records.
             return [entry for entry in entries if versions.timestamp_max(entry.value or b"") < proven]
         # The tombstone of an expired key may stand for a write that was made long after its timestamp.
         # `is_proven` requires the proof to cover that time too.

@@ -32,8 +32,8 @@ class Horizon:
     Attributes:
         timestamp: Older tombstones may be purged. The timestamp does not advance while a node is down,
             nor during the catch-up time after that or after this node's start. A node that has missed a
-            purged tombstone would resurrect the value. It falls if the wall clock is set back, which only
-            delays purging: ``ProofRecord.horizon`` remembers the maximum.
+            purged tombstone would resurrect the value. The timestamp decreases if the wall clock is set back,
+            which only delays purging: ``ProofRecord.horizon`` remembers the maximum.
     """
 
     def __init__(self, horizon_ms: int, exchange_interval_ms: int) -> None:
@@ -50,7 +50,10 @@ class Horizon:
 
     @property
     def rounded_up(self) -> int:
-        """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
+        """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it.
+
+        The stored value must cover all purges, so it may be too high but never too low.
+        """
         return -(-self.timestamp // _MINUTE) * _MINUTE
 
     def advance(

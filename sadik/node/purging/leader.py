@@ -35,8 +35,8 @@ tombstone may go. But a hint for C may still have the value, and would bring it 
 
 During DISCARD, a member with hints sends CHECK to the keys' primaries, to learn which hints are obsolete.
 
-REPORT does no work. It follows each DRAIN and COMPARE, to read the members' clocks and counters at a moment
-when all of them have finished that step.
+Each DRAIN above is sent twice (``_drain``). REPORT does no work. It follows each such pair and each COMPARE,
+to read the members' clocks and counters at a moment when all of them have finished that step.
 
 **Invariants.**
 
@@ -71,7 +71,7 @@ log = logging.getLogger("sadik.forgetting")
 
 PAUSE_S: Final = 30.0
 _POLLS_PER_PAUSE: Final = 15
-_PAUSES_PER_LINE: Final = 60
+_PAUSES_PER_LOG_LINE: Final = 60
 """A stalled proof is logged once in this many pauses, which is every half hour."""
 
 Replies = dict[NodeId, ProofReply]
@@ -138,7 +138,7 @@ class ProofLeader(BackgroundWorker):
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()
             # The number must exceed every member's last one, because proofs are ordered by it, and a
-            # directory with a lower number than a used proof counts as an old copy.
+            # directory counts as an old copy if it lacks a *used* proof, by which some member has purged.
             proof = Proof(1 + max(reply.recorded for reply in drained.values()), timestamp)
             # By these times, each on its own clock, the members had every tombstone that the proof covers.
             # They must remove what these tombstones hide, such as elements, before the tombstones go.
@@ -216,7 +216,7 @@ class ProofLeader(BackgroundWorker):
     async def _wait(self, seconds: float, reason: str) -> None:
         self.waits = reason
         self._waited_s += seconds
-        if reason and self._waited_s >= _PAUSES_PER_LINE * self.pause_s:
+        if reason and self._waited_s >= _PAUSES_PER_LOG_LINE * self.pause_s:
             self._waited_s = 0.0
             log.info("tombstones cannot be purged yet: %s", reason)
         await asyncio.sleep(seconds)

@@ -65,12 +65,22 @@ class ProofRequest(Packed, frozen=True):
     directories: Sequence[Unsigned] = ()
     hints: Sequence[Item] = ()
 
+    @property
+    def last_begun_round(self) -> int:
+        """``after`` in COMPARE."""
+        return self.after
+
+    @property
+    def drained_ms(self) -> int:
+        """``after`` in RECORD and CENSUS."""
+        return self.after
+
 
 class ProofReply(Packed, frozen=True):
     """The state of a member.
 
     Attributes:
-        waits: The reason why the step is not done, or empty.
+        waits: The reason why the step is not done. Empty means done, but only if ``epoch`` is the request's.
         epoch: Changes with every event that may undo an earlier step, such as a restart.
         cluster: A digest of the layout, of the members' names, and of those that are absent.
         wall_ms: The member's wall clock, in Unix ms.
@@ -78,7 +88,7 @@ class ProofReply(Packed, frozen=True):
         hops: The number of rounds that a write may need to get from one replica to all others.
         recorded: The number of the last proof that the member has stored.
         lost_ms: The last time at which the member may have lost data; 0 for never.
-        evicted: In the reply to SUSPEND: by cache bucket, the timestamp up to which the member may have
+        evicted: In the reply to SUSPEND: by cache bucket, the timestamp below which the member may have
             purged the tombstones of evictions.
         directory: The id of the member's data directory.
         obsolete: In the reply to CHECK, a flag for each hint.

@@ -3,7 +3,8 @@
 ``participant.py`` calls this for two steps of the protocol in ``leader.py``:
 
 * CENSUS notes all records that this node holds (``node/data/census.py``). An absent member may hold them too,
-  so their tombstones stay. It cannot hold a record that was first written after it left.
+  so their tombstones stay. It cannot hold a record that was first written after it left. The scan runs after
+  it left, so it also notes some of those, which only keeps their tombstones for longer.
 * DISCARD removes the hints for absent members whose values would outlive their purged tombstones. The node
   that has the hints asks the keys' live primaries which of them are obsolete (CHECK).
 
@@ -29,7 +30,6 @@ from sadik.node.data.census import Census
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.ranges import LAST_DIGEST
-from sadik.node.repair.anti_entropy.local_replica import WithoutPurgeable
 from sadik.node.repair.hints.handoff import Primaries
 from sadik.node.repair.hints.records import Hint
 from sadik.node.repair.hints.store import HintPage, HintStore
@@ -49,14 +49,23 @@ AskPrimary = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
 
 
 class PartialProofs:
-    """The state of this member's partial proofs. The participant builds a new one at each suspension."""
+    """The state of this member's partial proofs, for one set of absent members.
+
+    The census is valid only while no link or view changes, because a member that connects even briefly may
+    get newer records. Nothing here resets it. Instead each such event *suspends* purging, and
+    ``ProofParticipant.suspend`` replaces this whole object.
+
+    Args:
+        without_purgeable: ``Collector.without_purgeable``, which prunes a version set as the garbage
+            collector would now.
+    """
 
     def __init__(
         self,
         store: Store,
         hints: HintStore,
         primaries_of: Primaries,
-        without_purgeable: WithoutPurgeable,
+        without_purgeable: Callable[[bytes, bytes], bytes],
         throttle: Throttle,
     ) -> None:
         self.census = Census()
@@ -80,7 +89,7 @@ class PartialProofs:
         return self._has_census
 
     def _next_keys(self) -> list[tuple[bytes, int]]:
-        """Return the digests of the census's next page, each with its space (its bucket's label)."""
+        """Return the digests of the census's next page, each with its space."""
         engine, after = self._store.engine, self.census.last
         if isinstance(engine, LogEngine):
             return engine.keys_after(after, _PAGE_KEYS)
@@ -96,7 +105,8 @@ class PartialProofs:
         while self._unchecked and self._now_ns() < until_ns:
             owner, after = min(self._unchecked.items())
             # The empty first page only carries the cursor. `take` checks the hints out, so one that gets a
-            # new write during the check is not removed.
+            # new write during the check is not removed. `only_sets` skips the key-only hints, which have no
+            # value to bring back. So no set that `find_obsolete` is asked about is empty.
             pages = [HintPage([], after)]
             try:
                 while len(pages) <= _PAGES_IN_FLIGHT and (cursor := pages[-1].after) is not None:
@@ -138,36 +148,35 @@ class PartialProofs:
     def find_obsolete(self, hints: Sequence[Item], proven_before: int) -> bytes:
         """Answer CHECK with a byte for each hint, and add the records of some that stay to the census.
 
-        In the first of the two requests the hints have no version sets, and 1 asks for the set. In the
+        In the first of the two requests the hints' version sets are empty, and 1 asks for the set. In the
         second, 1 means that the hint is obsolete.
+
+        A record is *pinned* into the census if its tombstone must outlive a hint that stays. That hint may
+        hold a deleted value, which would reach the absent node, and return from there after the purge.
 
         Args:
             proven_before: The timestamp of the proof, below which tombstones will be purged.
         """
         if not self._has_census:
             raise Unavailable("a primary replica has not finished scanning its records")
-        return bytes(self._check_hint(hint, proven_before) for hint in hints)
-
-    def _check_hint(self, hint: Item, proven_before: int) -> bool:
-        """Answer for one hint. A record is *pinned* into the census if its tombstone must outlive the hint.
-
-        A hint that stays may hold a deleted value, which would reach the absent node, and return from there
-        after the tombstone's purge.
-        """
-        digest, name, hinted = hint
-        (stored,) = self._store.sets([digest])
-        if stored is None:
-            # The local record is unreadable, and may be such a tombstone.
-            self.census.pin(digest)
-            return False
-        if not hinted:
-            # If the record outlives this proof by itself, it needs no pin. The next proof checks again.
-            return self._leaves_nothing(digest, name, stored, b"", proven_before)
-        if self._leaves_nothing(digest, name, stored, hinted, proven_before):
-            return True
-        # The local record may be purged, but the hint must stay, because it has a write that this one lacks.
-        self.census.pin(digest)
-        return False
+        answers = []
+        for digest, name, hinted in hints:
+            (stored,) = self._store.sets([digest])
+            if stored is None:
+                # The local record is unreadable, and may be such a tombstone.
+                self.census.pin(digest)
+                answers.append(False)
+            elif not hinted:
+                # If the record outlives this proof by itself, it needs no pin. The next proof checks again.
+                needs_set = self._leaves_nothing(digest, name, stored, b"", proven_before)
+                answers.append(needs_set)
+            else:
+                is_obsolete = self._leaves_nothing(digest, name, stored, hinted, proven_before)
+                if not is_obsolete:
+                    # The hint has a write that the local record lacks, so both must stay.
+                    self.census.pin(digest)
+                answers.append(is_obsolete)
+        return bytes(answers)
 
     def _leaves_nothing(
         self, digest: bytes, name: bytes, stored: bytes, hinted: bytes, proven_before: int
@@ -177,9 +186,9 @@ class PartialProofs:
             merged = versions.merge(stored, hinted)
             if not merged or self.census.may_purge((digest, name, merged), proven_before):
                 return True
-            # An expired value is no tombstone until it is pruned, so test the pruned set too.
-            ignores_outages = False
-            remaining = self._without_purgeable(name, merged, ignores_outages)
+            # Pruning turns expired values into tombstones, and drops hidden ones. It purges only by earlier
+            # proofs and the horizon, so test its result against this proof too.
+            remaining = self._without_purgeable(name, merged)
             return not remaining or self.census.may_purge((digest, name, remaining), proven_before)
         except (CorruptRecord, LimitReached):
             return False

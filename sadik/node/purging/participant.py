@@ -1,15 +1,22 @@
 """A member's side of tombstone purging: runs the leader's steps, and suspends purging when necessary.
 
-``leader.py`` describes the protocol. A finished proof sets ``Store.proven``, or ``Census.proven`` if it is
-partial, and the garbage collector purges the tombstones below that timestamp.
+``leader.py`` describes the protocol. Its steps, in order, with those of a *partial* proof in brackets::
+
+    once        SUSPEND, DRAIN, GIVE_BACK (hand off the keys of other replicas), DRAIN
+    each proof  COMPARE, DRAIN, [CENSUS, DISCARD, DRAIN,] RECORD (store the proof), FORGET (purge by it)
+
+A ``Proof`` is a sequence number, which orders proofs, and a timestamp. A finished one sets ``Store.proven``,
+or ``Census.proven`` if it is partial, and the garbage collector purges the tombstones below that timestamp.
+``messages.py`` explains the fields of requests and replies.
 
 A replica that is being filled gets old records in any order, such as the head record of a collection before
 its elements. So a proof is valid only until the next restart, link change, rebalancing, restore or data loss.
 Each of these starts a new *epoch* of this member.
 
 The member's ``ProofRecord`` survives restarts, and is gossiped. Its ``recorded`` is the last full proof that
-this directory has stored, and ``partial`` the last partial one. ``forgotten`` is the last full proof by which
-some member purges, so it is never later than ``recorded``. A directory that lacks it is an *old copy*.
+this data directory has stored, and ``partial`` the last partial one. ``forgotten`` is the last full proof by
+which some member purges, which all members have stored before. So a directory whose ``recorded`` is below a
+gossiped ``forgotten`` is an *old copy*, such as a disk snapshot, and ``members/membership.py`` refuses it.
 
 Restores use this module too: ``outdated_since`` finds the records of an old copy whose tombstones may have
 been purged, and which would therefore resurrect deleted data.
@@ -49,7 +56,7 @@ class ProofParticipant:
 
     Args:
         has_cleared: Given a Unix time in ms, returns True once the garbage collector has removed all data
-            that was deleted or expired by then. The first call starts that work.
+            that was deleted or expired by then. Polling it starts that work.
         sync: Returns once all writes to the data and to the hints are on disk.
         make_partial: Creates the state of partial proofs (``partial.py``) for a new epoch.
         purges: Knows the timestamps up to which this node has purged tombstones.
@@ -62,7 +69,7 @@ class ProofParticipant:
         peers: Peers,
         store: Store,
         hints: HintStore,
-        exchange: AntiEntropy,
+        anti_entropy: AntiEntropy,
         rebalancing: RebalancingService,
         barrier: Barrier,
         has_cleared: Callable[[int], bool],
@@ -77,7 +84,7 @@ class ProofParticipant:
         self._proof_record = members.proofs
         self._store = store
         self._hints = hints
-        self._exchange = exchange
+        self._anti_entropy = anti_entropy
         self._rebalancing = rebalancing
         self._barrier = barrier
         self._has_cleared = has_cleared
@@ -117,7 +124,7 @@ class ProofParticipant:
         self._store.proven = 0
         self._store.census = None
         self._partial = self._make_partial()
-        self._exchange.merges_busy_keys = False
+        self._anti_entropy.merges_busy_keys = False
 
     def note_loss(self) -> None:
         """Record that this node may lack writes that it once had, or should have."""
@@ -140,7 +147,8 @@ class ProofParticipant:
             made_ms: The time at which the copy was made.
         Returns:
             A predicate for the records that must not be restored. A replica that has lost no data since that
-            time either has such a record already, or has purged its tombstone.
+            time either has such a record already, or has purged its tombstone. A member that does not
+            answer is assumed to have lost nothing, so deleted data stays deleted.
         """
         members = self._members
         replies = await self._suspend_all()
@@ -185,7 +193,11 @@ class ProofParticipant:
         return []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
-        """Suspend the members that can be reached. A broken link has suspended the others."""
+        """Suspend the members that can be reached, and return the replies of those that answer.
+
+        A broken link has suspended the others. A linked member that is too slow still gets the request later,
+        or loses its link. Meanwhile no new proof can complete, because this node's epoch has changed.
+        """
         nodes = [self._members.me, *self._members.linked()]
         return replies_in(await self.endpoint.ask_all(nodes, ProofRequest(ProofStep.SUSPEND)))
 
@@ -199,14 +211,16 @@ class ProofParticipant:
             obsolete = self._partial.find_obsolete(request.hints, request.proof.stamp)
         elif request.epoch == self._checked_epoch():
             waits = await self._run_step(request)
-        # The epoch is read after the step, so the leader also notices a suspension during the step.
+        # A step of another epoch is skipped, although the empty `waits` reads as done. The leader compares
+        # the epochs first, and starts over (`ProofLeader._step`). The epoch is read after the step, so the
+        # leader also notices a suspension during the step.
         return ProofReply(
             waits=waits,
             epoch=self._checked_epoch(),
             cluster=self.cluster_digest(),
             wall_ms=self._now_ms(),
-            rounds=self._exchange.rounds_begun,
-            hops=self._exchange.hops,
+            rounds=self._anti_entropy.rounds_begun,
+            hops=self._anti_entropy.hops,
             recorded=self._proof_record.number,
             lost_ms=self._proof_record.lost_ms,
             evicted=self.purges.evicted() if request.step == ProofStep.SUSPEND else {},
@@ -223,7 +237,7 @@ class ProofParticipant:
             case ProofStep.GIVE_BACK:
                 return "" if self._rebalancing.ensure_cleaned_up() else "is still rebalancing"
             case ProofStep.COMPARE:
-                return self._compare(last_begun_round=request.after)
+                return self._compare(request.last_begun_round)
             case ProofStep.CENSUS:
                 return await self._take_census(request)
             case ProofStep.DISCARD:
@@ -239,8 +253,8 @@ class ProofParticipant:
         """Run the COMPARE step: wait for a later anti-entropy round."""
         # A round that skips the keys which clients are writing does not count as complete, so one hot key
         # would block every proof. Rounds merge such keys from now until the next suspension.
-        self._exchange.merges_busy_keys = True
-        if self._exchange.last_complete_round <= last_begun_round:
+        self._anti_entropy.merges_busy_keys = True
+        if self._anti_entropy.last_complete_round <= last_begun_round:
             return "has not completed its next anti-entropy round"
         return ""
 
@@ -252,7 +266,7 @@ class ProofParticipant:
             return ""
         is_partial = self._store.census is not None
         # In a partial proof, the CENSUS step has already waited for this.
-        if not is_partial and not self._has_cleared(request.after):
+        if not is_partial and not self._has_cleared(request.drained_ms):
             return _REMOVING_ELEMENTS
         # The first sync keeps a power failure from undoing a delete that the proof covers. The second puts
         # the proof itself on disk, before any member purges by it.
@@ -268,8 +282,10 @@ class ProofParticipant:
         """Run the FORGET step. The log gets the proof before the first purged tombstone."""
         census = self._store.census
         if census is not None:
-            # The census belongs to this epoch, in which RECORD has stored the proof. It cannot be compared
-            # with the request's, because `record_partial` may store it under an earlier number.
+            # Unlike below, the request's proof is not compared with the stored one, whose number may differ.
+            # A node that has not gossiped since its start keeps its old number, so that an old copy cannot
+            # catch up by proofs of its own (`record_partial`). The epoch vouches for the proof instead: the
+            # leader sends FORGET only after all members have finished RECORD in the epoch of this census.
             self._proof_record.note_partial_purge(request.directories)
             census.proven = self._proof_record.partial.stamp
         elif request.proof == self._proof_record.recorded:
@@ -287,8 +303,10 @@ class ProofParticipant:
         # Run the barrier only once no hints wait for a live node, so that it also covers their delivery.
         if down.issuperset(self._hints.waiting):
             others = sorted(self.group() - {self._members.me})
+            # The barrier ignores the hints for these nodes. An empty name excuses none.
+            excused = ALL_ABSENT if absent else ""
             try:
-                await self._barrier.drain(others, TIMEOUT_MS // 3, ALL_ABSENT if absent else "")
+                await self._barrier.drain(others, TIMEOUT_MS // 3, excused)
             except SadikError as error:
                 return f"is waiting: {error}"
         # The requests that the barrier has waited for may have left new hints.
@@ -296,17 +314,21 @@ class ProofParticipant:
         return f"still has hints for node {min(waiting)}" if waiting else ""
 
     async def _take_census(self, request: ProofRequest) -> str:
+        """Run the CENSUS step. Setting ``Store.census`` makes this epoch's proofs partial."""
         state = self._partial
         # A suspension during the scan replaces `_partial`, and the old census must not be used.
         if not await state.take_census() or state is not self._partial:
             return "is still scanning its records"
         if self._store.census is None:
-            # Earlier partial proofs may have purged tombstones of records that this census contains.
+            # Earlier partial proofs may have purged tombstones of records that this census contains. Note
+            # their timestamp, from which `data/purges.py` computes the cutoff of these records.
             state.census.purged_before = self._proof_record.purged_here
         self._store.census = state.census
-        return "" if self._has_cleared(request.after) else _REMOVING_ELEMENTS
+        return "" if self._has_cleared(request.drained_ms) else _REMOVING_ELEMENTS
 
     async def _discard_hints(self, proof: Proof) -> str:
+        """Run the DISCARD step."""
+
         async def ask(node: NodeId, hints: Sequence[Item]) -> bytes:
             request = ProofRequest(ProofStep.CHECK, proof=proof, hints=hints)
             return (await self.endpoint.call(node, request, timeout_ms=TIMEOUT_MS // 3, lane=BULK)).obsolete

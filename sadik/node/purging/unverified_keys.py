@@ -34,6 +34,7 @@ async def accept_lost_regions(
     Call this after anti-entropy with all nodes, which has rewritten every key that another replica has.
     """
     engine = store.engine
+    # Tombstones below this timestamp may have been purged here, by a proof or by age.
     last_purge = max(proofs.purged_here, proofs.horizon)
     has_purged = last_purge > 0 or bool(participant.purges.evicted())
     if not has_purged:

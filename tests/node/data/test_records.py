@@ -11,7 +11,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data import counters, records
 from sadik.node.data.amounts import UNIT
 from sadik.node.data.dot_source import draw_actor
-from sadik.node.data.records import Record, require_values
+from sadik.node.data.records import Record, reject_collection
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import NOON, HandClock
 from tests.node.store import BUCKET, add, put, record_of, store_of
@@ -79,7 +79,7 @@ def test_unreadable_record_is_an_error_and_never_an_absent_key(record: Record, r
     with pytest.raises(CorruptRecord):
         read(record)
     assert not record.changed
-    require_values(record)
+    reject_collection(record)
     record.put(b"blind")
     assert record.payload == b"blind"
 
@@ -122,7 +122,7 @@ def test_collection_and_value_keep_out_of_each_others_way() -> None:
         lambda: collection.open(typed.SET),
         lambda: collection.value,
         lambda: collection.add(UNIT),
-        lambda: require_values(collection),
+        lambda: reject_collection(collection),
     ):
         with pytest.raises(WrongType):
             refused()

@@ -88,7 +88,7 @@ def test_an_expired_value_that_must_hide_a_sibling_is_still_reported(expiry, eve
 
 @pytest.mark.parametrize(("horizon", "payloads"), [(0, [b""]), (EVERYTHING, [])])
 def test_in_a_cluster_a_tombstone_stays_while_an_update_can_be_backdated_before_it(horizon, payloads):
-    node = Replica(in_flight_ms=100)
+    node = Replica(reach_ms=100)
     node.plant(ephemeral(NOW - 10, NOW), due=NOW)
     node.store.horizon = horizon
     for after, left in ((0, payloads), (189, payloads), (1, [])):

@@ -47,7 +47,7 @@ class Member:
             peers=self,
             store=self.store,
             hints=self.hints,
-            exchange=self.exchange,
+            anti_entropy=self.exchange,
             rebalancing=SimpleNamespace(ensure_cleaned_up=lambda: self.is_cleaned_up),
             barrier=self,
             has_cleared=lambda time_ms: self.has_cleared,
