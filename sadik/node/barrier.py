@@ -137,8 +137,8 @@ class Barrier:
     def check_hints(self, without: str = "") -> None:
         """Raise ``Unavailable`` if this node has hinted version sets to deliver, except to ``without``.
 
-        Key-only hints are harmless, because they read their record only when they are delivered. But the
-        store does not know whose hints have values. So once any hint has one, all nodes with hints count.
+        Key-only hints are harmless, because they read their record only when they are delivered. But this
+        check is coarse: once any hint has a value, all nodes with hints count.
         """
         if self._hints.has_sets and not all(self._is_ignored(node, without) for node in self._hints.waiting):
             raise Unavailable(f"node {self._peers.node} still has hints to deliver")

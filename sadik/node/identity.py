@@ -198,6 +198,8 @@ def read(
 ) -> IdentityRecord | None:
     """Read and verify a directory's identity record; None if the directory is empty.
 
+    A missing or damaged record is first restored from its copy, so this may write.
+
     Arguments that are None accept any value in the record. All others must match it.
 
     Raises:

@@ -125,5 +125,5 @@ class CoordinatorInstruments:
             self.write_seconds.observe(took_ns / 1e9, writes)
 
     def operations(self) -> float:
-        """Count the client operations that this node has coordinated, or served as a replica."""
+        """Count the client operations that this node has coordinated successfully, or served as a replica."""
         return self.done.value + self.received[items.WRITE].value + self.reads_served.value

@@ -150,7 +150,7 @@ def scan_jobs(
     slow_throttle = Throttle(controller, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
     expiry_throttle = Throttle(controller, share_min=_EXPIRY_SHARE_MIN)
     first_scan_throttle = Throttle(controller, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
-    # The lambdas look their method up at each step, so that a test can stop a job on a running node.
+    # The lambdas look their method up at each step, so that a test can stop those jobs on a running node.
     for name, step, idle_s, throttle in (
         ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_throttle),
         ("expiry", lambda: collector.expire(), _EXPIRY_IDLE_S, expiry_throttle),

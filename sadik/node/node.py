@@ -1,7 +1,7 @@
 """The Dynamo node: it builds the core's services, passes events between them, and starts and stops them.
 
-``open`` builds the services in dependency order: storage, membership, the request path, repair, rebalancing
-and tombstone purging. ``listen`` and ``start`` then run them until ``close``. Three events drive them: the
+The services are built in dependency order: storage, membership, the request path, repair, rebalancing and
+tombstone purging. ``listen`` and ``start`` then run them until ``close``. Three events drive them: the
 timer (``_tick``), a change of the layout or the live nodes (``_on_view``), and a change of a bucket
 (``_on_bucket``).
 
@@ -76,6 +76,7 @@ from sadik.node.purging.unverified_keys import accept_lost_regions
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import PartitionFetcher
+from sadik.node.rebalancing.progress import RebalancingMeter
 from sadik.node.rebalancing.refills import Refill
 from sadik.node.rebalancing.service import RebalancingService
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
@@ -377,8 +378,17 @@ class Node:
             throttle=throttle,
             clock=clock,
             entropy=self.entropy,
-            layout=lambda: members.state.layout.mark,
+            layout_mark=lambda: members.state.layout.mark,
             before_removal=self.fallback.copy_into_hints,
+        )
+        meter = RebalancingMeter(
+            members=members,
+            fetcher=self._fetcher,
+            cleanup=cleanup,
+            live_bytes=lambda: self.engine.statistics().live_bytes,
+            usage=self.meter.usage,
+            other_work=self._work_in_progress,
+            clock=clock,
         )
         self.rebalancing = RebalancingService(
             members=members,
@@ -388,19 +398,17 @@ class Node:
             throttle=throttle,
             oldest_view=self.batches.oldest_view,
             sync_layout=self.cluster_state.sync_layout,
-            live_bytes=lambda: self.engine.statistics().live_bytes,
             # The processes of a multi-process node (``config.process`` > 0) keep hints for each other, even
             # if it is the only node. The only replica of a key purges a tombstone at once, so a late hint
             # would resurrect the value. The rebalancing therefore ends only once these hints are delivered.
-            has_late_writes=lambda: bool(
+            has_hints_for_only_replica=lambda: bool(
                 self.config.process and members.view.has_one_node and self.hints.waiting
             ),
             blocker=lambda: self.batches.protocol.rebalancing_blocker(),
-            usage=self.meter.usage,
-            other_work=self._work_in_progress,
+            meter=meter,
             clock=clock,
             stored=self.cluster_state.stored,
-            store=self.cluster_state.save,
+            persist=self.cluster_state.save,
         )
         self.add_workers(self.rebalancing)
 
@@ -704,7 +712,7 @@ class Node:
         is_rebalanced = self.rebalancing.is_over()
         up = (*view.up, is_rebalanced)
         horizon = self._horizon.advance(
-            up, self.clock.wall_ms(), self.anti_entropy.full_rounds, has_waiting_hints=waiting
+            up, self.clock.wall_ms(), self.anti_entropy.rounds_with_all_nodes, has_waiting_hints=waiting
         )
         # Record these purges without a proof, so that their versions are not taken for lost ones
         # (``data/purges.py``). A node that holds its keys alone purges all tombstones at once.

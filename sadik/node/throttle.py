@@ -118,7 +118,7 @@ class Throttle:
         self._due_ns = 0
 
     def limit(self, bytes_per_second_max: int) -> None:
-        """Set the rate limit (0 for none), and cancel any ``pause``. A rest then ends within two seconds."""
+        """Set the rate limit (0 for none), and cancel any ``pause``. A new value soon ends a running rest."""
         self.bytes_per_second_max = bytes_per_second_max
         self._due_ns = 0
 

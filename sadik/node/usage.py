@@ -28,7 +28,7 @@ class NodeCapacity(NamedTuple):
 
     Attributes:
         memory_max_bytes: 0 without a limit.
-        disk_free_bytes: None without a disk.
+        disk_free_bytes: None without a disk, or if the disk does not tell.
     """
 
     engine: str

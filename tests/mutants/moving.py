@@ -180,7 +180,7 @@ def an_actor_is_kept_after_giving_back() -> Iterator[None]:
     clean_up = PartitionCleanup.clean_up
 
     async def go_on(self: PartitionCleanup, *arguments: Any) -> set[int]:
-        self._actor_layout = self._layout()
+        self._actor_mark = self._layout_mark()
         return await clean_up(self, *arguments)
 
     with replaced(PartitionCleanup, "clean_up", go_on):

@@ -46,6 +46,7 @@ _COMPARED_FIELDS: Final = 7
 """The number of fields of a ``Conversion`` in the gossip digest: those that version 0.4 knows."""
 
 Updates: TypeAlias = Literal["one", "spread"] | None
+"""The values of the property ``updates`` that older versions reject (``split_updates``)."""
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -199,7 +200,7 @@ class StagedCopy(NamedTuple):
 
     Attributes:
         space: The engine's space for the copy.
-        stamp: The timestamp of its conversion, which is never 0.
+        stamp: The timestamp of its conversion, which is never 0. ``_encoded_space`` stores 0 for no copy.
         is_prepared: The copy is complete, and on disk.
     """
 
@@ -373,7 +374,9 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ComparedMetadata(msgspec.Struct, frozen=True, array_like=True):
-    """The metadata that all Sadik versions include in the gossip digest. Every change alters some field.
+    """The metadata that all Sadik versions include in the gossip digest.
+
+    Every change alters some field, except a step of a conversion, which ``compared_metadata`` appends.
 
     Attributes:
         properties: None for the defaults, which most buckets have.

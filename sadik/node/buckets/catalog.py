@@ -7,7 +7,8 @@ background work find, for example, the paused buckets without visiting all bucke
 A *space* is the number under which the engine stores a bucket's records since its last flush. A *staged copy*
 holds a bucket's records under their new digests while a conversion (``features/conversions``) is in progress.
 
-Invariant: the registry calls ``_update_indexes`` whenever it has loaded or stored a bucket's metadata.
+Invariant: the registry calls ``_update_indexes`` whenever it has loaded or stored a bucket's metadata. After
+a change it also calls ``_drop_outdated``.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class BucketCatalog:
         self._export = b""
         # The cache of `distinct_properties`; None when it must be computed again.
         self._distinct_properties: set[BucketProperties] | None = set()
-        # The registry removes a space from this when it retires it.
+        # The buckets by their current space.
         self._by_space: dict[int, Bucket] = {}
         self.by_name: dict[bytes, Bucket] = {}
         self.paused: dict[bytes, Bucket] = {}
@@ -185,7 +186,7 @@ class BucketCatalog:
         have_rules_changed = self._placement.note(bucket.prefix, properties, bucket.generation)
         if have_rules_changed:
             self.placement_rules = self._placement.rules()
-        # This only adds. `BucketRegistry.update` discards the cache when properties are replaced.
+        # This only adds. `_drop_outdated` discards the cache when properties are replaced.
         if self._distinct_properties is not None:
             self._distinct_properties.add(bucket.properties)
         _set_indexed(self.converting, bucket, belongs=bucket.is_converting)
@@ -196,6 +197,13 @@ class BucketCatalog:
         if was_cache or properties.evict:
             self.on_caches()
         self.update_pause(bucket)
+
+    def _drop_outdated(self, before: Bucket, bucket: Bucket) -> None:
+        """Remove a changed bucket's former space and properties from the indexes."""
+        if bucket.space != before.space:
+            self._by_space.pop(before.space, None)
+        if bucket.properties != before.properties:
+            self._distinct_properties = None
 
     def _make(self, name: bytes, space: int, properties: BucketProperties, *, stored: bool) -> Bucket:
         """Make a bucket that was never flushed, and is in no index."""

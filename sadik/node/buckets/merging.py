@@ -12,8 +12,16 @@ such moves, which takes precedence over the timestamp.
 With timestamps alone, a later change on a node that has missed the conversion or the layout could win. The
 properties would then point to digests or replicas that no longer hold the data.
 
-Older versions reject ``updates=one`` and ``spread``, so these values are gossiped beside the properties.
-``split_updates`` takes them out, and ``with_updates`` puts them back.
+The property ``updates`` says who coordinates a key's updates: its first live primary (``spread``), one node
+for all keys (``one``), or any replica (``anywhere``). Older versions reject the first two values, so these
+are gossiped beside the properties. ``split_updates`` takes them out, and ``with_updates`` puts them back.
+
+A new property needs no code here if its default is ``UNSET``, and None or False switch it off. Otherwise:
+
+- If it changes the digests or the protocol, add it to ``PLACEMENT_PROPERTIES``, and to ``_STICKY_FLAGS``
+  if a change that omits it must keep it.
+- If users can name its default by another value, unset that value in ``_without_explicit_defaults``.
+- If it excludes other properties, add that to ``conflicts``. Merges then reset it (``without_conflicts``).
 """
 
 from __future__ import annotations
@@ -34,7 +42,13 @@ from sadik.node.buckets.bucket import (
     split_updates,
     with_updates,
 )
-from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
+from sadik.node.buckets.properties import (
+    DEFAULT_POLICY,
+    DEFAULTS,
+    PLACEMENT_PROPERTIES,
+    BucketProperties,
+    conflicts,
+)
 
 _PLACEMENT: Final = "placement"
 _REMOVED: Final = "is_removed"
@@ -85,25 +99,29 @@ def with_sticky_properties(known: BucketProperties, properties: BucketProperties
     """Fill in the properties that keep their ``known`` values when a change leaves them unset.
 
     A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
-    partition.
+    partition. Values that the result makes redundant are unset.
     """
     kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY_FLAGS}
     if properties.consistent and not known.consistent and not properties.tags:
         kept["slots"] = True
     kept["partition"] = known.partition
     missing = {field: value for field, value in kept.items() if getattr(properties, field) is msgspec.UNSET}
-    properties = replace(properties, **missing)
-    # Defaults are stored as unset, because older versions reject properties that they do not know.
-    if properties.resolver in (None, resolvers.DEFAULT):
-        properties = replace(properties, resolver=msgspec.UNSET)
-    if properties.eviction in (None, "allkeys-lru"):
-        properties = replace(properties, eviction=msgspec.UNSET)
-    if not properties.together:
-        properties = replace(properties, partition=msgspec.UNSET)
+    properties = _without_explicit_defaults(replace(properties, **missing))
     # A bucket that has `updates=one` may change to `w=local`, which drops it. A change that asks for both at
     # once keeps both here, so that `check_properties` rejects it.
     if properties.together or known.updates == "one":
-        properties = without_single_coordinator(properties)
+        properties = without_redundant_updates(properties)
+    return properties
+
+
+def _without_explicit_defaults(properties: BucketProperties) -> BucketProperties:
+    """Unset the values that mean the same as unset. ``normalized`` does so for None and False in general."""
+    if properties.resolver in (None, resolvers.DEFAULT):
+        properties = replace(properties, resolver=msgspec.UNSET)
+    if properties.eviction in (None, DEFAULT_POLICY):
+        properties = replace(properties, eviction=msgspec.UNSET)
+    if not properties.together:
+        properties = replace(properties, partition=msgspec.UNSET)
     return properties
 
 
@@ -117,8 +135,12 @@ def normalized(properties: BucketProperties) -> BucketProperties:
     return replace(properties, **dict.fromkeys(off, msgspec.UNSET))
 
 
-def without_single_coordinator(properties: BucketProperties) -> BucketProperties:
-    """Drop ``updates=one`` or ``spread`` if the partition or the site determines the coordinator."""
+def without_redundant_updates(properties: BucketProperties) -> BucketProperties:
+    """Unset ``updates`` if other properties determine the coordinator. ``anywhere`` always stays.
+
+    With ``together`` all keys are in one partition, so ``one`` and ``spread`` both mean its first primary.
+    With ``w=local`` each site coordinates its own updates, which rules out only ``one``.
+    """
     is_decided = properties.together or (properties.w == "local" and properties.updates == "one")
     if is_decided:
         properties, _ = split_updates(properties)
@@ -128,9 +150,10 @@ def without_single_coordinator(properties: BucketProperties) -> BucketProperties
 def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, list[str]]:
     """Reset the properties that conflict with others. Returns the result, and the names of the reset ones.
 
-    A dropped ``updates=one`` or ``spread`` is not reported, because nodes also set and drop it by themselves.
+    A dropped ``updates=one`` or ``spread`` is not among the names. It need not be an operator's choice: a
+    cross-partition transaction sets ``one`` by itself (``features/keyspace/one_coordinator.py``).
     """
-    properties = without_single_coordinator(properties)
+    properties = without_redundant_updates(properties)
     names = [name for name, _ in conflicts(properties)]
     return replace(properties, **{name: getattr(DEFAULTS, name) for name in names}), names
 
@@ -144,7 +167,17 @@ def with_fields_from(
 
 
 def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> BucketChanges:
-    """Merge another node's metadata of a bucket. Returns the attributes of ``Bucket`` to set, if any."""
+    """Merge another node's metadata of a bucket. Returns the attributes of ``Bucket`` to set, if any.
+
+    ``BucketRegistry._merge_entry`` adds the greater ``generation`` and ``conversion``, and stores all in one
+    write. The generation comes first in the placement's epoch, so both are always taken from the same side.
+    It also merges ``flushed_at``. ``staged`` is not gossiped.
+
+    ``rank_of`` orders whole entries: by the placement's epoch, the epoch of N, ``stamp``, and then content.
+
+    Args:
+        local: It always has ``timestamps``. Only a ``remote`` from an older version lacks them.
+    """
     if remote.timestamps is None:
         # An older version sends no timestamps per field, so one side wins as a whole.
         return _attributes_of(remote) if rank_of(remote) > rank_of(local) else {}

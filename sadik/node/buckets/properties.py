@@ -26,10 +26,11 @@ Policy = Literal[
     "volatile-random",
     "volatile-ttl",
 ]
+DEFAULT_POLICY: Final = "allkeys-lru"
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=False):
-    """The properties of a bucket. None selects the cluster's default.
+    """The properties of a bucket. ``merging.py`` says how to add one.
 
     Properties that may be unset are omitted while they are off, so that older versions can read the rest.
     Users switch one off with None or False, which the registry stores as unset (``merging.normalized``).
@@ -92,7 +93,7 @@ PLACEMENT_PROPERTIES: Final = ("tags", "slots", "together", "partition", "consis
 
 
 def policy_of(properties: BucketProperties) -> str:
-    return (properties.eviction or "allkeys-lru") if properties.evict else "noeviction"
+    return (properties.eviction or DEFAULT_POLICY) if properties.evict else "noeviction"
 
 
 def evicts_only_volatile(properties: BucketProperties) -> bool:

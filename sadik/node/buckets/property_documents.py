@@ -51,7 +51,7 @@ def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketP
 def decode_properties(body: bytes) -> BucketProperties:
     """Decode the properties of a bucket. Missing ones take their defaults.
 
-    Only the values with units are checked for their range here. ``check_properties`` checks all.
+    Only texts with units are checked for their range here. ``check_properties`` checks all.
     """
     given = decode_document(body, _Properties, _ERROR_PREFIX)
     n = by_site(given.n) if isinstance(given.n, dict) else given.n

@@ -21,9 +21,18 @@ A change of the properties advances two kinds of timestamps, which must stay in 
 A *conversion* (``features/conversions``) builds a *staged copy* of a bucket in another space, and then
 *switches* the bucket to that copy by raising its ``generation``.
 
-Every change has the same three steps. It sets the attributes in memory. It stores the bucket, or rolls it
-back if the engine rejects the write. Only then does it retire spaces and notify listeners, because that
-cannot be undone. It returns a *ticket*, with which the caller can wait for the fsync.
+Spaces are allocated in ascending order, for all buckets together. After a power failure, records in a space
+above a bucket's own reveal a flush whose entry was lost (``lost_flushes.py``). A staged copy is in such a
+space too, so ``Bucket.conversion_space_max`` remembers the highest space that does not prove a flush.
+
+Every change has the same three steps:
+
+1. It sets the attributes in memory.
+2. It stores the bucket, which refreshes the catalog's indexes, and derived attributes such as ``is_strong``
+   and ``rule``. If the engine rejects the write, the attributes are rolled back (``_store_or_roll_back``).
+3. Only then does it retire spaces and notify listeners, because that cannot be undone.
+
+It returns a *ticket*, with which the caller can wait for the fsync.
 """
 
 from __future__ import annotations
@@ -71,7 +80,11 @@ BUCKETS_MAX = 1 << 16
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 _PERSISTED: Final = (*BucketChanges.__annotations__, "space", "conversion_space_max")
-"""The attributes of a ``Bucket`` that are rolled back after a failed write."""
+"""The attributes of a ``Bucket`` that are rolled back after a failed write.
+
+It must have each attribute that step 1 of a change sets. ``BucketChanges`` has all that a caller can pass,
+including ``staged`` and ``flushed_at``, so a retried switch still finds its staged copy.
+"""
 
 
 class BucketRegistry(BucketCatalog):
@@ -136,7 +149,6 @@ class BucketRegistry(BucketCatalog):
         with_records = {space & ~ELEMENTS for space in self._engine.spaces()}
         self._space_last = max([self._space_last, *with_records])
         orphans = self._orphans_among(with_records)
-        # Once the flushes are redone, the remaining orphans hold only flushed data.
         kept_orphans: set[int] = set()
         try:
             for bucket in recover_lost_flushes(self._engine, orphans, self.get):
@@ -148,14 +160,17 @@ class BucketRegistry(BucketCatalog):
             )
             # Compaction must keep their records, until a later start can store the entries.
             kept_orphans = orphans
+        # The other orphans now hold only flushed data, which compaction may drop.
         live = [*(bucket.space for bucket in self.by_name.values()), *kept_orphans]
         self._engine.declare_spaces([*live, *(space | ELEMENTS for space in live), *self.staged_spaces()])
 
     def _orphans_among(self, spaces: set[int]) -> set[int]:
         """Return the spaces that belong to no bucket, perhaps because the bucket's entry was lost."""
         live = {bucket.space for bucket in self.by_name.values()}
-        # Spaces are allocated in ascending order, so one below all live spaces counts as flushed. The result
-        # may still include flushed spaces, which `recover_lost_flushes` tells apart.
+        # A lost flush is above its bucket's stored space, so a space below all live ones is none. It may be
+        # the first space of a bucket whose only entry was lost. But then no fsync has covered its records,
+        # which follow that entry in the log, so the power failure was allowed to lose them.
+        # The result may still include flushed spaces, which `recover_lost_flushes` tells apart.
         oldest = min(live, default=0)
         return {space for space in spaces if space > oldest and space not in live}
 
@@ -221,7 +236,6 @@ class BucketRegistry(BucketCatalog):
 
     def _retire_spaces(self, before: Bucket) -> None:
         """Retire the spaces that a bucket had."""
-        self._by_space.pop(before.space, None)
         for space in (before.space, before.space | ELEMENTS):
             if before.is_strong:
                 # Its records are in no Merkle tree.
@@ -303,7 +317,9 @@ class BucketRegistry(BucketCatalog):
     def remove(self, name: bytes, timestamp: int, *, generation: int | None = None) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.
 
-        Its flush timestamp stays, because other nodes may still send old values.
+        Its flush timestamp stays, because other nodes may still send old values. The caller first makes a
+        strongly consistent bucket eventual by ``set_properties``, which raises its ``life``, and flushes it
+        (``features/conversions``).
         """
         bucket = self.for_merge(name)
         stamp = _next_stamp(bucket, timestamp)
@@ -355,6 +371,7 @@ class BucketRegistry(BucketCatalog):
 
         _set_attributes(bucket, changes)
         if bucket.staged is not None:
+            # A restart must not take the copy for a lost flush, even after the copy is cancelled.
             bucket.conversion_space_max = bucket.staged.space
         if is_switch:
             self._switch_space(bucket, before)
@@ -362,7 +379,7 @@ class BucketRegistry(BucketCatalog):
             # All replicas must start the new mode without records, so a new space hides the earlier writes.
             bucket.space = self.next_space()
             bucket.flushed_at = 0
-        if not _is_staged_copy_needed(bucket):
+        if _has_staged_copy_ended(bucket):
             bucket.staged = None
 
         ticket = self._store_or_roll_back(bucket, before)
@@ -374,8 +391,6 @@ class BucketRegistry(BucketCatalog):
             self.on_switch(before, bucket)
         if bucket.properties.n != before.properties.n:
             self.on_resize()
-        if bucket.properties != before.properties:
-            self._distinct_properties = None
         self.on_change(bucket.name)
         return ticket
 
@@ -396,6 +411,8 @@ class BucketRegistry(BucketCatalog):
             # digests. It starts with an empty space, and is repaired from the other replicas.
             bucket.space = self.next_space()
         bucket.staged = None
+        # No space so far is a flush of the new generation. A nonzero value also makes the stored entry
+        # include the generation (`_encoded_space` in `bucket.py`).
         bucket.conversion_space_max = self._space_last
 
     def _retire_discarded_copy(self, bucket: Bucket, before: Bucket) -> None:
@@ -483,11 +500,13 @@ class BucketRegistry(BucketCatalog):
 
     def _store_or_roll_back(self, bucket: Bucket, before: Bucket) -> int:
         try:
-            return self.store(bucket)
+            ticket = self.store(bucket)
         except BaseException:
             for name in _PERSISTED:
                 setattr(bucket, name, getattr(before, name))
             raise
+        self._drop_outdated(before, bucket)
+        return ticket
 
 
 def _set_attributes(bucket: Bucket, changes: BucketChanges) -> None:
@@ -507,9 +526,9 @@ def _has_new_consistency(bucket: Bucket, before: Bucket) -> bool:
     return is_strong != before.is_strong or (is_strong and bucket.life != before.life)
 
 
-def _is_staged_copy_needed(bucket: Bucket) -> bool:
-    """Return False once the copy's conversion has switched, was cancelled, or was replaced by another."""
+def _has_staged_copy_ended(bucket: Bucket) -> bool:
+    """Return True once the copy's conversion has switched, was cancelled, or was replaced by another."""
     conversion = bucket.conversion
-    if conversion is None:
-        return True
-    return conversion.phase <= ConversionPhase.PREPARED and bucket.has_staged(conversion.stamp)
+    return conversion is not None and (
+        conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
+    )

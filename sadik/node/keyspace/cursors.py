@@ -22,7 +22,7 @@ POSITION_BITS: Final = 44
 def cursor_at(bucket: Bucket, position: int) -> int:
     """The cursor of a position. Its low bits hold the bucket's generation, which decides the order of keys.
 
-    The generation is subtracted, so an earlier version, which treats all bits as the position, skips
+    The generation is subtracted, so an older release, which treats all bits as the position, skips
     no key.
     """
     step = 1 << (CURSOR_BITS - POSITION_BITS)
@@ -36,7 +36,7 @@ def position_in(bucket: Bucket, cursor: int) -> int:
     if cursor < 0 or position >= 1 << POSITION_BITS:
         raise InvalidRequest("invalid cursor")
     # A remainder means that the cursor has another generation. In generation 0 it is accepted, because an
-    # earlier version uses all bits for the position.
+    # older release uses all bits for the position.
     if cursor and rest and bucket.generation:
         raise InvalidRequest(
             "invalid cursor: the bucket was converted during the scan; restart from cursor 0"

@@ -103,6 +103,7 @@ class Failback(BackgroundWorker):
         """Run one hand-over. Returns the reason for a failure, or ``""``."""
         try:
             async with self._pauses.pause_and_replicate(request, request.returning):
+                # Steps 1 and 2 are done. Steps 3 and 4 run when this block ends.
                 log.info("failback: %s caught up with the fallback site", ", ".join(request.returning))
         except SadikError as error:
             return str(error)

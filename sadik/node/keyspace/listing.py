@@ -5,7 +5,7 @@ one node are its *share*. A page is read in rounds over 1, 2, 4, ... partitions 
 their SCAN calls concurrently. So a full bucket costs little more than its page, and an empty bucket takes a
 few rounds. Each node also reports its *gaps* (``ListingGaps``), the reason why its list may lack keys. In
 ascending order they are NONE, DAMAGED (permanently corrupt records) and LOST (data that may still come back).
-If a replica reports any, all live replicas list the round's partitions.
+If a replica reports any, all live primaries list the round's partitions.
 
 No state is kept between pages. A *cursor* (``cursors.py``) encodes a *position*, the leading bits of the next
 key's digest. Only ``BucketLister.page`` takes and returns cursors. The methods below it use plain positions.
@@ -129,7 +129,8 @@ class BucketLister:
         """About ``count`` existing keys from a cursor on; fewer at the end, or if the keys are large.
 
         Nothing is kept between calls, so a cursor survives restarts and changes of nodes. A key that exists
-        all the time is in exactly one page. With ``only``, the keys of other partitions are left out.
+        all the time is in exactly one page, unless all replicas that were asked lack it. With ``only``, the
+        keys of other partitions are left out.
 
         Args:
             asks_all: List the keys that any live replica has.
@@ -216,7 +217,7 @@ class BucketLister:
     async def _list_shares(
         self, view: View, bucket: bytes, position: int, count: int, shares: Shares, *, asks_all: bool
     ) -> _Round:
-        """Ask one replica of each partition, and then all live replicas if some node may lack keys."""
+        """Ask one replica of each partition, and then all live primaries if some node may lack keys."""
         # `asks_all` skips the first step, except with strong consistency, where leaders have all keys.
         if not asks_all or self._buckets.is_strong(bucket):
             listed = await self._run_round(view, bucket, position, count, shares)
@@ -385,5 +386,5 @@ def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
     }
     if lacking := {partition for partitions in shares.values() for partition in partitions} - intact:
         raise Unavailable(
-            f"all live replicas of partition {min(lacking)} have lost data that is not repaired yet"
+            f"all live primaries of partition {min(lacking)} have lost data that is not repaired yet"
         )

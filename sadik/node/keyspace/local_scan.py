@@ -45,7 +45,7 @@ class LocalScan:
     """Serves one ``ScanRequest`` from the local replica, and yields to the event loop between steps.
 
     Args:
-        gaps: The reason, if one is known already, why this node may lack keys. Unreadable records raise it.
+        gaps: The reason, if one is known already, why this node may lack keys. Unreadable records add to it.
     """
 
     def __init__(self, store: Store, bucket: Bucket, request: ScanRequest, gaps: ListingGaps) -> None:
@@ -102,7 +102,7 @@ class LocalScan:
         for entry in entries:
             if entry.value is None:
                 self._gaps = max(self._gaps, self._report_unreadable(entry.digest))
-        # No request of this version sets `with_hidden`, but it is part of the protocol.
+        # No request of this release sets `with_hidden`, but it is part of the protocol.
         select = _keys_with_values if self._request.with_hidden else self._existing_keys
         found = await read_cached(self._store.cold_reads, partial(select, self._bucket, entries))
         self._found |= found

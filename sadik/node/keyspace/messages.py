@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import Enum, IntEnum, auto
 
+from msgspec.structs import replace
+
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 from sadik.node.usage import Usage
@@ -26,7 +28,7 @@ class ScanRequest(Packed, array_like=True, frozen=True):
 
 
 class ListingGaps(IntEnum):
-    """The reason why a node's list may lack keys. A greater reason includes the smaller ones."""
+    """The reason why a node's list may lack keys. If several apply, the greatest one is reported."""
 
     NONE = 0
     DAMAGED = 1
@@ -75,9 +77,17 @@ class PauseRequest(Packed, array_like=True, frozen=True):
             return PauseAction.REPAIR
         return PauseAction.HOLD if self.holds else PauseAction.RELEASE
 
+    def with_action(self, action: PauseAction) -> PauseRequest:
+        return replace(self, holds=action is PauseAction.HOLD, repairs=action is PauseAction.REPAIR)
+
     @property
     def is_failback(self) -> bool:
         return bool(self.returning)
+
+    @property
+    def ends_failback(self) -> bool:
+        """True for the last hold of a failback, which is the only hold that carries metadata."""
+        return self.is_failback and self.action is PauseAction.HOLD and bool(self.metadata)
 
 
 class PauseReply(Packed, array_like=True, frozen=True):
@@ -89,7 +99,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
         has_records: The node stores a record of the bucket.
         has_hints: The node keeps hints with version sets, of any bucket. Hints for members that are absent
             from the conversion do not count.
-        usage: The node's usage, including that of this bucket. None from earlier versions.
+        usage: The node's usage, including that of this bucket. None from older releases.
         is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node. In
             a failback, only hints for the returning nodes count.
     """

@@ -11,19 +11,25 @@ Writes are paused in three ways:
   changes.
 * A cache whose eviction falls behind pauses its writes on one node only (``throttle_writes``).
 
+A *hand-over* (``pause_and_replicate``) moves a bucket's coordinators to another site. It is either planned,
+or a *failback* (``failback.py``). A failback's requests name two groups of nodes:
+
+* The ``returning`` nodes have missed writes while another site served their keys. Other nodes have *marked*
+  them as stale, and the failback removes these marks.
+* The ``unpaused`` nodes are in sites whose clients keep their coordinators. They get no hold, and only wait
+  for their requests. None of them had marked any node when the failback began (``Failback._due``).
+
 A receiver first merges the bucket's metadata, if the request has any. Its reply carries its own metadata, so
 a call also synchronizes it. In between it performs the request's ``PauseAction``::
 
-    REPAIR    run anti-entropy with all live nodes, and leave the holds as they are
-    HOLD      start or renew the hold, and wait briefly for the requests in flight
-    RELEASE   end the hold
+    action    metadata   the receiver
+    REPAIR    no         runs anti-entropy with all live nodes, and leaves the holds as they are
+    HOLD      no         starts or renews the hold, and waits briefly for the requests in flight
+    HOLD      yes        does the same, and in a failback removes its marks (``ends_failback``)
+    RELEASE   yes        ends the hold, if there is one
 
 While a conversion has paused the bucket, the reply to anything but HOLD also *confirms* that pause. The node
 that runs the conversion, its *driver*, sends RELEASE for that purpose (``sync_metadata``).
-
-A *hand-over* (``pause_and_replicate``) moves a bucket's coordinators to another site. It is either planned,
-or a *failback* (``failback.py``). A failback's requests name the ``returning`` nodes, which other nodes have
-marked as *stale*, because they have missed writes while another site served their keys.
 
 A flush sends its own messages, whose receivers call ``hold_here`` and ``release_here``.
 """
@@ -77,7 +83,7 @@ class WritePauses(Feature):
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
     Args:
         running: Returns this node and all nodes that any path of links leads to.
-        finish_failback: ``Takeover.finish_failback``.
+        finish_failback: Removes this node's marks on some nodes in a bucket, and waits until its peers know.
     """
 
     def __init__(
@@ -186,7 +192,7 @@ class WritePauses(Feature):
         Raises:
             Unavailable: A node does not answer. The other nodes have answered.
         """
-        return await self._ask_all(nodes, PauseRequest(name, holds=True))
+        return await self._ask_all(nodes, PauseRequest(name).with_action(PauseAction.HOLD))
 
     async def sync_metadata(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
         """Exchange a bucket's metadata with some nodes, and end this node's holds there.
@@ -194,13 +200,13 @@ class WritePauses(Feature):
         During the pause of a conversion, each node replies only when its requests have ended. Raises as
         ``hold``.
         """
-        return await self._ask_all(nodes, self._with_metadata(PauseRequest(name)))
+        release = PauseRequest(name).with_action(PauseAction.RELEASE)
+        return await self._ask_all(nodes, self._with_metadata(release))
 
     def _with_metadata(self, request: PauseRequest) -> PauseRequest:
-        # A full disk may have kept this node from recording a new bucket.
-        return replace(
-            request, metadata=self._buckets.export({request.bucket} & self._buckets.by_name.keys())
-        )
+        # Only a stored bucket can be exported. A full disk may have kept this node from storing a new one.
+        names = [request.bucket] if request.bucket in self._buckets.by_name else []
+        return replace(request, metadata=self._buckets.export(names))
 
     @asynccontextmanager
     async def pause_and_replicate(
@@ -219,10 +225,11 @@ class WritePauses(Feature):
         Raises:
             Unavailable: A node does not answer, or still has writes to send. The block has not run.
         """
-        hold = replace(request, holds=True)
+        # This hold must carry no metadata, or a failback would remove the marks before the nodes are drained.
+        hold = request.with_action(PauseAction.HOLD)
         running_at_repair = self._running()
         outcomes = await self._endpoint.ask_all(
-            repairing, replace(request, repairs=True), timeout_ms=_REPAIR_TIMEOUT_MS
+            repairing, request.with_action(PauseAction.REPAIR), timeout_ms=_REPAIR_TIMEOUT_MS
         )
         all_replies(outcomes, _unconfirmed)
         nodes = self._running()
@@ -251,7 +258,7 @@ class WritePauses(Feature):
             with suppress(Unavailable):
                 await self._ask_all(nodes, self._with_metadata(hold))
         except SadikError:
-            # After a cancellation or a bug, nothing more is sent, and the leases end the holds.
+            # This is no `finally`, because a cancelled task must send nothing more. Its holds expire.
             await self._resume(nodes, request)
             raise
         await self._resume(nodes, request)
@@ -266,7 +273,7 @@ class WritePauses(Feature):
     async def _resume(self, nodes: Collection[NodeId], request: PauseRequest) -> None:
         """End the holds before their leases do."""
         with suppress(Unavailable):
-            await self._ask_all(nodes, self._with_metadata(request))
+            await self._ask_all(nodes, self._with_metadata(request.with_action(PauseAction.RELEASE)))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
         # During a conversion, the receiver may wait `_drain_ms` for its requests before it replies.
@@ -282,6 +289,7 @@ class WritePauses(Feature):
     async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
         """Serve a PAUSE call: merge its metadata, do what it asks, and report this node's state."""
         name = request.bucket
+        # This stores the bucket if it is new here.
         bucket = self._buckets.for_merge(name)
         if request.metadata:
             self._buckets.merge(request.metadata)
@@ -318,6 +326,14 @@ class WritePauses(Feature):
     ) -> None:
         """Return once no write is in flight on this node, and a power failure cannot undo the pause.
 
+        The steps depend on the phase, and on whether the conversion copies keys::
+
+            phase                       copy   refuses if an absent member is up   drains   syncs
+            PAUSED, PREPARED            yes    (none is absent)                    yes      no
+            SWITCHED (`is_switching`)   yes    (none is absent)                    no       yes
+            PAUSED, PREPARED            no     yes                                 yes      yes
+            FILLING                     no     no                                  yes      yes
+
         Raises:
             Unavailable: The pause cannot be confirmed.
         """
@@ -332,8 +348,8 @@ class WritePauses(Feature):
         # phase PAUSED.
         if not conversion.is_switching and not await self._barrier.requests_ended(self._drain_ms):
             raise Unavailable("timed out waiting for in-flight requests")
-        # A conversion with a copy syncs in its PREPARE step, and needs this only for the switch. One without
-        # a copy has no such step.
+        # With a copy, each member syncs when it prepares that copy (`features/conversions/participant.py`),
+        # so only the switch needs a sync here.
         has_copy = conversion.generation != 0
         if conversion.is_switching or not has_copy:
             # The log is ordered, so syncing this record makes all earlier ones durable too.
@@ -342,7 +358,8 @@ class WritePauses(Feature):
     async def _serve_hold(self, request: PauseRequest, holder: str) -> bool:
         """Start or renew a hold. Returns True if this node's writes have reached the nodes that need them."""
         name, me = request.bucket, self._peers.node
-        # Once the lease has run out, clients may have written again.
+        # Once the lease has run out, clients may have written again. An unpaused node never has a lease, so
+        # it removes no marks. If it has gained some meanwhile, the next failback includes it.
         is_hold_unbroken = (name, holder) in self._leases
         if me in request.unpaused:
             have_requests_ended = await self._requests_ended()
@@ -350,17 +367,16 @@ class WritePauses(Feature):
             have_requests_ended = await self.hold_here(name, holder)
         recipients = {*request.returning} if request.is_failback else self._running()
         are_hints_delivered = (recipients - {me}).isdisjoint(self._hints.waiting)
-        # Only the last hold of a failback has metadata.
-        ends_failback = request.is_failback and bool(request.metadata)
         # Removing the stale marks lets the returning nodes serve again. After a broken hold, or while hints
         # wait for them, they could lack a write that the fallback site has acknowledged. The marks then stay,
         # and the failback is repeated.
-        if ends_failback and is_hold_unbroken and are_hints_delivered:
+        if request.ends_failback and is_hold_unbroken and are_hints_delivered:
             await self._finish_failback(name, request.returning)
         return have_requests_ended and are_hints_delivered
 
     async def hold_here(self, name: bytes, holder: str = "") -> bool:
         """Hold back the writes of this node's clients for one lease. True once the requests in flight end."""
+        # Store the bucket if it is new here, because only a stored bucket keeps `is_held`.
         self._buckets.for_merge(name)
         if (lease := self._leases.get((name, holder))) is not None:
             lease.cancel()

@@ -1,8 +1,8 @@
 """Changes a bucket's properties, such as N, quorums and home site, without hiding acknowledged writes.
 
 Most changes only update the gossiped metadata. A new N first commits a layout that rebalances the bucket. A
-new home, or a switch to or from local quorums, first pauses the writes until all sites have them
-(``pauses.py``).
+new home with ``w=local``, or a switch to or from local quorums, first pauses the writes until all sites have
+them (``pauses.py``).
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class PropertyChanges:
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
         """Replace all properties of a bucket. Raises as ``change``.
 
-        Some properties keep their value if left unset (``node/buckets/merging.py``, ``completed``).
+        Some properties keep their value if left unset (``with_sticky_properties``).
         """
         async with self._members.changing(self._buckets, bucket):
             properties = self._buckets.with_sticky_properties(bucket, properties)

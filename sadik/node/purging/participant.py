@@ -254,7 +254,7 @@ class ProofParticipant:
         # A round that skips the keys which clients are writing does not count as complete, so one hot key
         # would block every proof. Rounds merge such keys from now until the next suspension.
         self._anti_entropy.merges_busy_keys = True
-        if self._anti_entropy.last_complete_round <= last_begun_round:
+        if self._anti_entropy.last_round_for_proof <= last_begun_round:
             return "has not completed its next anti-entropy round"
         return ""
 

@@ -4,6 +4,9 @@
 a current replica (``Same``), and pushes the version sets that differ. Once that replica has a key on disk,
 this node removes the key, unless it was written meanwhile.
 
+Each call of ``clean_up`` is one *pass*. A *late write* is one that another node has sent under the previous
+layout, or has kept as a hint. It may arrive during or after a pass, so ``service.py`` repeats the passes.
+
 A *fingerprint* is a 64-bit hash of a version set. A page (``PackedScan``) holds ``taken`` records as packed
 arrays of digests, names and values. A bucket's replication factor N (``Copies``) is a number, or a number for
 each site.
@@ -37,7 +40,7 @@ from sadik.node.data.store import Store
 from sadik.node.ranges import digest_range
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.repair.pushes import peer_errors_as_unavailable, push
+from sadik.node.repair.pushes import STORED, peer_errors_as_unavailable, push
 from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
 
@@ -79,7 +82,8 @@ class PartitionCleanup:
 
     Args:
         partition_bits: log2 of the cluster's partitions.
-        layout: Returns ``Layout.mark``. Only a node with the same layout accepts keys.
+        layout_mark: Returns ``Layout.mark``, which changes with the layout. A node with another one refuses
+            ``Same``, so it gets no keys.
         before_removal: Awaited before keys are removed, so that the key-only hints that refer to them can
             copy their version sets. It gets the page's digests, and a function that returns the page's items
             at some indices.
@@ -97,7 +101,7 @@ class PartitionCleanup:
         throttle: Throttle,
         clock: Clock,
         entropy: Entropy,
-        layout: Callable[[], int],
+        layout_mark: Callable[[], int],
         before_removal: Callable[[bytes, Callable[[Sequence[int]], Sequence[Item]]], Awaitable[None]],
     ) -> None:
         self._before_removal = before_removal
@@ -106,14 +110,11 @@ class PartitionCleanup:
         self._bits = partition_bits
         self._skipped = SkippedSpaces(store.buckets)
         self._peers = peers
-        self._throttle = throttle
-        self._clock = clock
+        self._work = _WorkTimer(clock, throttle)
         self._entropy = entropy
-        self._layout = layout
-        # The layout for which this node last drew a new actor id.
-        self._actor_layout = -1
-        # When the work last resumed after a wait. The time since then counts as work for the throttle.
-        self._began_ns = 0
+        self._layout_mark = layout_mark
+        # The mark of the layout for which this node last drew a new actor id.
+        self._actor_mark: int | None = None
         self.progress = CleanupProgress()
 
     async def clean_up(
@@ -121,15 +122,16 @@ class PartitionCleanup:
     ) -> set[int]:
         """Remove the keys of some partitions, in the buckets with N=``n``.
 
-        Call this only when no request is coordinated under an older layout any more. It returns early if the
-        layout changes, because this node may then be a replica again.
+        The layout must be settled, so that no new request reads these partitions here. Late writes are safe:
+        they stay for the next pass. It returns early if the layout changes, because this node may then be a
+        replica again.
 
         Args:
             partitions: Ascending. This node must not be a replica of them.
             replicas_of: Returns a partition's current replicas.
         Returns:
-            Partitions of which nothing is left. Others have keys that were written meanwhile, that cannot be
-            read now, or that no replica could take.
+            Partitions in which this pass has left nothing. Others have keys that were written meanwhile, that
+            cannot be read now, or that no replica could take.
         Raises:
             StorageError: This node's engine refuses.
         """
@@ -137,39 +139,43 @@ class PartitionCleanup:
         self.progress = CleanupProgress(
             partitions=len(partitions), keys=previous.keys, bytes=previous.bytes, keys_sent=previous.keys_sent
         )
-        layout = self._layout()
+        layout_mark = self._layout_mark()
         empty: set[int] = set()
         failed: set[NodeId] = set()
-        self._began_ns = self._clock.monotonic_ns()
+        self._work.restart()
         for partition in partitions:
             after, last = digest_range(partition, self._bits)
             remaining = 0
+            # The last page of a range has `page.last == last`, even if it is empty.
             while after != last:
                 page = await read_cached(self._store.cold_reads, partial(self._read_page, n, after, last))
-                if self._layout() != layout:
+                if self._layout_mark() != layout_mark:
                     return empty
                 if page.unreadable:
-                    remaining += self._drop_corrupt(n, after, page.last, layout)
+                    remaining += self._drop_corrupt(n, after, page.last, layout_mark)
                 if page.taken:
-                    remaining += await self._clean_page(n, page, replicas_of(partition), layout, failed)
+                    remaining += await self._clean_page(n, page, replicas_of(partition), layout_mark, failed)
                 after = page.last
-                if self._clock.monotonic_ns() - self._began_ns > _STEP_NS:
-                    await self._rest(bytes_moved=0)
+                if self._work.worked_ns > _STEP_NS:
+                    await self._work.rest(bytes_moved=0)
             self.progress.done += 1
             if not remaining:
                 empty.add(partition)
         return empty
 
     def _read_page(self, n: Copies, after: bytes, last: bytes) -> PackedScan:
-        # Time spent waiting for the disk does not count as work for the throttle.
-        self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - _STEP_NS)
+        # `read_cached` may have waited for the disk before this call, and that is no work.
+        self._work.count_at_most(_STEP_NS)
         return self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(n))
 
-    def _drop_corrupt(self, n: Copies, after: bytes, last: bytes, layout: int) -> int:
+    def _drop_corrupt(self, n: Copies, after: bytes, last: bytes, layout_mark: int) -> int:
         """Remove the permanently corrupt records of a page; returns the number of other unreadable ones.
 
         The current replicas were filled from a quorum that did not need these records. A record stays if this
         node may still be its replica, because its bucket has another N or is unknown.
+
+        Unlike ``_read_page``, this skips no spaces, because a corrupt record's space may be unknown. So the
+        test of N below also decides for the records of strongly consistent buckets and staged copies.
         """
         engine = self._store.engine
         left = 0
@@ -182,7 +188,7 @@ class PartitionCleanup:
                 # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
                 known = self._store.buckets.replica_counts_of(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
-                    self._renew_actor(layout)
+                    self._renew_actor(layout_mark)
                     # `Store.remove_records` needs the record's fingerprint, which cannot be computed.
                     engine.remove(entry.digest)
                 else:
@@ -190,36 +196,40 @@ class PartitionCleanup:
         return left
 
     async def _clean_page(
-        self, n: Copies, page: PackedScan, nodes: Sequence[NodeId], layout: int, failed: set[NodeId]
+        self, n: Copies, page: PackedScan, nodes: Sequence[NodeId], layout_mark: int, failed: set[NodeId]
     ) -> int:
         """Hand a page to one of ``nodes``, and remove it here; returns how many keys stay."""
         fingerprints = np.frombuffer(pages.fingerprints_of(page), np.uint64)
-        is_stored = await self._hand_over(page, fingerprints, nodes, layout, failed)
+        is_stored = await self._hand_over(page, fingerprints, nodes, layout_mark, failed)
         if is_stored.any():
             await self._before_removal(bytes(page.digests), partial(_items, page))
         # The layout may have changed during the waits, and made this node a replica again. There must be no
         # `await` between this check and the removal.
-        if self._layout() != layout:
+        if self._layout_mark() != layout_mark:
             return page.taken
-        self._renew_actor(layout)
+        self._renew_actor(layout_mark)
         return page.taken - self._remove(n, page, fingerprints, is_stored)
 
-    def _renew_actor(self, layout: int) -> None:
+    def _renew_actor(self, layout_mark: int) -> None:
         """Draw a new actor before the first removal under a layout.
 
         This node is about to remove some of its own writes, and may become a replica again. Its next write of
         such a key under the same actor would claim to supersede them, and delete them on the other replicas.
+
+        Once per layout is enough. A node writes under its actor only to keys of which it is a primary, and
+        has another actor as a fallback (``coordinator/fallback.py``). So late writes never have the new one.
         """
-        if self._actor_layout != layout:
+        if self._actor_mark != layout_mark:
+            # `Store.redraw_actor` would also rebuild all Merkle trees, which is needed only after a loss.
             self._store.actor = draw_actor(self._entropy)
-            self._actor_layout = layout
+            self._actor_mark = layout_mark
 
     async def _hand_over(
         self,
         page: PackedScan,
         fingerprints: Fingerprints,
         nodes: Sequence[NodeId],
-        layout: int,
+        layout_mark: int,
         failed: set[NodeId],
     ) -> KeyMask:
         """Hand a page to ``nodes`` in turn until all keys are stored. Returns a mask of the stored keys."""
@@ -228,7 +238,7 @@ class PartitionCleanup:
             if is_stored.all() or node in failed or not self._peers.is_up(node):
                 continue
             try:
-                is_stored |= await self._hand_to(node, page, fingerprints, layout)
+                is_stored |= await self._hand_to(node, page, fingerprints, layout_mark)
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
                 log.info("handoff to node %s failed: %s", node, error)
@@ -237,7 +247,7 @@ class PartitionCleanup:
         return is_stored
 
     async def _hand_to(
-        self, node: NodeId, page: PackedScan, fingerprints: Fingerprints, layout: int
+        self, node: NodeId, page: PackedScan, fingerprints: Fingerprints, layout_mark: int
     ) -> KeyMask:
         """Send a node the keys of a page that it lacks; returns a mask of the keys that it now has."""
         is_stored = np.zeros(page.taken, np.bool_)
@@ -245,7 +255,7 @@ class PartitionCleanup:
         asked = 0
         while asked < page.taken:
             digests = bytes(page.digests[DIGEST_BYTES * asked :])
-            request = messages.Same(layout, digests, fingerprints[asked:].tobytes())
+            request = messages.Same(layout_mark, digests, fingerprints[asked:].tobytes())
             reply = await messages.ask(partial(self._call, node), request, messages.Flags)
             stop = asked + len(reply.flags)
             if not asked < stop <= page.taken:
@@ -256,22 +266,22 @@ class PartitionCleanup:
         if not is_stored.all():
             different = np.flatnonzero(~is_stored).tolist()
             items = _items(page, different)
-            await self._rest(sum([len(version_set) for _, _, version_set in items]))
+            await self._work.rest(sum([len(version_set) for _, _, version_set in items]))
             # With the reason "hint", the receiver replies only once it has the keys on disk.
             with peer_errors_as_unavailable():
                 statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
-            self._began_ns = self._clock.monotonic_ns()
+            self._work.restart()
             self.progress.keys_sent += len(items)
-            is_stored[different] = np.frombuffer(statuses, np.uint8) == 0
+            is_stored[different] = np.frombuffer(statuses, np.uint8) == STORED
         return is_stored
 
     async def _call(self, node: NodeId, payload: bytes) -> bytes:
-        await self._rest(len(payload))
+        await self._work.rest(len(payload))
         with peer_errors_as_unavailable():
             reply = await self._peers.call(
                 node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
             )
-        self._began_ns = self._clock.monotonic_ns()
+        self._work.restart()
         return reply
 
     def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, is_stored: KeyMask) -> int:
@@ -289,9 +299,28 @@ class PartitionCleanup:
         self.progress.bytes += (len(page.names) + len(page.values)) * len(digests) // page.taken
         return len(digests)
 
-    async def _rest(self, bytes_moved: int) -> None:
-        await self._throttle.rest(self._clock.monotonic_ns() - self._began_ns, bytes_moved)
+
+class _WorkTimer:
+    """Measures the work since the last wait, for which the throttle then makes the cleanup rest."""
+
+    def __init__(self, clock: Clock, throttle: Throttle) -> None:
+        self._clock, self._throttle = clock, throttle
+        self._began_ns = 0
+
+    @property
+    def worked_ns(self) -> int:
+        return self._clock.monotonic_ns() - self._began_ns
+
+    def restart(self) -> None:
+        """Call this after each wait, so that the wait does not count as work."""
         self._began_ns = self._clock.monotonic_ns()
+
+    def count_at_most(self, worked_ns: int) -> None:
+        self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - worked_ns)
+
+    async def rest(self, bytes_moved: int) -> None:
+        await self._throttle.rest(self.worked_ns, bytes_moved)
+        self.restart()
 
 
 def _items(page: PackedScan, chosen: Sequence[int]) -> list[Item]:

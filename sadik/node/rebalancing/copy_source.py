@@ -28,7 +28,7 @@ from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
 
 PAGE_KEYS: Final = 1024
-"""The most keys in a page. Each engine scan also uses up one of them."""
+"""The most keys in a page. Each engine scan counts as one more key."""
 PAGE_BYTES: Final = 1 << 20
 """A page is full at this many bytes of names and version sets. A larger set ends its page."""
 

@@ -10,10 +10,12 @@ reports advances the layout, and gossip spreads it. ``copying.py`` and ``cleanup
 
 **States.** The layout takes three steps (``members/layout.py``)::
 
-    step      reads ask     writes need   once the nodes have reported this step
-    COPYING   old replicas  both quorums  fetch the new partitions; advance when all receivers have them
-    SWITCHED  new replicas  both quorums  advance, because no read needs the old replicas any more
-    SETTLED   new replicas  new quorum    (at once) remove the partitions that this node has lost
+    step      reads ask     writes need   ``is_whole`` means              the layout advances
+    COPYING   old replicas  both quorums  new partitions are fetched      when all receivers report that
+    SWITCHED  new replicas  both quorums  nothing                         when the nodes report the step
+    SETTLED   new replicas  new quorum    former partitions are removed
+
+The fetch begins once the nodes have reported COPYING. The cleanup begins as soon as the layout is settled.
 
 **Invariants.**
 
@@ -25,6 +27,15 @@ reports advances the layout, and gossip spreads it. ``copying.py`` and ``cleanup
 
 Buckets differ in their replication factor N (``Copies``), and so in their replicas. The work is therefore
 done once for each N. A ``CopiesChange`` names one such N before and after the change.
+
+The layout may name nodes that have left the cluster, for example by ``sadik remove``. ``Membership`` has
+three sets::
+
+    present()   the members that have not left, whether they are up or down
+    linked()    the other nodes to which this node has a link
+    absent()    the other present members without a link
+
+``View.up`` and ``View.down`` are stricter about links, and this file uses them only to word messages.
 """
 
 from __future__ import annotations
@@ -33,7 +44,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import product
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -42,33 +53,40 @@ from sadik.env.clock import Clock
 from sadik.env.listeners import Listeners
 from sadik.ids import NodeId, node_of
 from sadik.members.copies import in_order
-from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
+from sadik.members.layout import COPYING, Layout, owners_of
 from sadik.members.membership import Membership
 from sadik.members.rebalancing_reports import CopiesChange, changes_of, incoming, missing_majority, waits_for
 from sadik.members.view import View
-from sadik.node.background import BackgroundWorker, WorkProgress
+from sadik.node.background import BackgroundWorker
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
+from sadik.node.rebalancing.progress import RebalancingMeter
 from sadik.node.rebalancing.statistics import RebalancingStatistics
 from sadik.node.throttle import Throttle
-from sadik.node.usage import Usage
 
 CLEANED_UP: Final = "returned"
-"""The name of a stored value: the mark of the last layout whose cleanup this node has completed."""
+"""The name under which ``_cleaned_mark`` is on disk, so it must not change."""
 
 _POLL_S: Final = 0.2
 """The interval at which a waiting step checks the reports of other nodes."""
-_RATE_SAMPLES: Final = 10
-"""The reported rate is a moving average over about this many samples."""
 _RETRY_S: Final = 1.0
 """The pause before cleanup retries the keys that were written meanwhile, or not handed over."""
 _LATE_S: Final = 10.0
 """Requests that were coordinated by the previous layout may arrive for this long after a step."""
 _REST_S: Final = 60.0
-"""The interval between two searches for keys that arrived after their cleanup, as by a late hint."""
+"""The interval between two searches for keys that arrived after their cleanup, for example in a hint."""
+_NO_MARK: Final = -1
+
+
+class _StepStart(NamedTuple):
+    """The layout's present step, the number of its first view, and the time of that view."""
+
+    mark: int
+    view_number: int
+    at_ns: int
 
 
 class RebalancingService(BackgroundWorker):
@@ -78,14 +96,12 @@ class RebalancingService(BackgroundWorker):
         throttle: Throttles the copying and the cleanup.
         oldest_view: Returns the number of the oldest view that a request in flight still uses.
         sync_layout: Returns once the layout is on disk.
-        live_bytes: Returns the size of this node's data.
-        has_late_writes: Returns whether this node has undelivered hints for a key's only replica. It reports
-            its cleanup as unfinished meanwhile. Otherwise that replica would purge tombstones at once, and a
-            hint could then resurrect a value.
+        has_hints_for_only_replica: Returns whether this node has undelivered hints for a key's only replica.
+            It reports its cleanup as unfinished meanwhile. Otherwise that replica would purge tombstones at
+            once, and a hint could then resurrect a value.
         blocker: Returns why a strongly consistent bucket keeps this node from finishing its copy, or ``""``.
-        usage, other_work: For the statistics.
-        stored: The last values given to ``store``, by name.
-        store: Persists a small value across restarts.
+        stored: The last values given to ``persist``, by name.
+        persist: Keeps a small value across restarts.
     Attributes:
         waits: A description of what the next step waits for, or empty.
         on_loss: Called when this node takes over a partition whose old replicas have all left the cluster.
@@ -102,19 +118,17 @@ class RebalancingService(BackgroundWorker):
         throttle: Throttle,
         oldest_view: Callable[[], int],
         sync_layout: Callable[[], Awaitable[None]],
-        live_bytes: Callable[[], int],
-        has_late_writes: Callable[[], bool],
+        has_hints_for_only_replica: Callable[[], bool],
         blocker: Callable[[], str],
-        usage: Callable[[], Usage],
-        other_work: Callable[[], list[WorkProgress]],
+        meter: RebalancingMeter,
         clock: Clock,
         stored: Mapping[str, bytes],
-        store: Callable[[str, bytes], None],
+        persist: Callable[[str, bytes], None],
     ) -> None:
         super().__init__("moves")
         self.waits = ""
-        self._has_late_writes, self._blocker = has_late_writes, blocker
-        self._usage, self._other_work = usage, other_work
+        self._has_hints_for_only_replica, self._blocker = has_hints_for_only_replica, blocker
+        self._meter = meter
         self.on_loss: Listeners[[]] = Listeners()
         self._members = members
         self._buckets = buckets
@@ -123,41 +137,31 @@ class RebalancingService(BackgroundWorker):
         self._throttle = throttle
         self._oldest_view = oldest_view
         self._sync_layout = sync_layout
-        self._live_bytes = live_bytes
         self._clock = clock
-        self._store = store
+        self._persist = persist
+        self._step_start = _StepStart(_NO_MARK, view_number=-1, at_ns=0)
+        # Each of these facts holds only while it equals the layout's mark, so a new step resets them all.
+        #
+        #   fact                  this node                                   set by
+        #   _fetched_mark         has fetched all of its new partitions       `_fetch_all`
+        #   _cleaned_mark         has removed all of its former partitions    `_clean_up`
+        #   _rescan_wanted_mark   was asked for another cleanup of all keys   `ensure_cleaned_up`
+        #   _rescan_done_mark     has completed that one                      `_clean_up`
+        self._fetched_mark = self._rescan_wanted_mark = self._rescan_done_mark = _NO_MARK
         self._cleaned_mark = int.from_bytes(stored.get(CLEANED_UP, b""), "big")
-        # The mark of the present layout, and the number of its first view.
-        self._mark = self._first_view = -1
-        # When the layout last changed or took a step.
-        self._stepped_ns = 0
-        # The mark of the last layout for which this node has fetched all of its new partitions.
-        self._fetched_mark = -1
-        # The marks of the layouts for which a second cleanup of all keys is wanted, and is done.
-        self._rescan_mark = self._rescanned_mark = -1
-        # By the mark of a layout, the reason why the copy is incomplete.
+        # Why the last fetch has not finished, under the mark of its layout. It has at most one entry.
         self._incomplete_reasons: dict[int, str] = {}
         # The last layout that has changed the N of buckets.
         self._resizing: Layout | None = None
-        # The keys and bytes received before this version, and the last sample of the rate.
-        self._version = -1
-        self._keys_before = self._bytes_before = 0
-        self._measured = (clock.monotonic_ns(), 0)
-        self._bytes_per_second = 0.0
         self._wake = asyncio.Event()
         self._fetching: asyncio.Task[None] | None = None
         buckets.on_resize.subscribe(self._fetch_again)
 
     def on_view(self, view: View) -> None:
         """Note a new view, and wake the loop."""
-        if view.layout.mark != self._mark:
-            self._mark = view.layout.mark
-            self._first_view = view.number
-            self._stepped_ns = self._clock.monotonic_ns()
-            if view.layout.version != self._version:
-                progress = self._fetcher.statistics
-                self._version = view.layout.version
-                self._keys_before, self._bytes_before = progress.keys, progress.bytes
+        if view.layout.mark != self._step_start.mark:
+            self._step_start = _StepStart(view.layout.mark, view.number, self._clock.monotonic_ns())
+            self._meter.on_layout(view.layout)
             self._wake.set()
 
     def limit(self, bytes_per_second: int) -> None:
@@ -180,13 +184,12 @@ class RebalancingService(BackgroundWorker):
         if layout.is_settled:
             self.waits = ""
             pause_s = await self._clean_up(layout)
-            self._members.report(
-                layout.mark, is_whole=self._cleaned_mark == layout.mark and not self._has_late_writes()
-            )
+            is_cleaned_up = self._cleaned_mark == layout.mark and not self._has_hints_for_only_replica()
+            self._members.report(layout.mark, is_whole=is_cleaned_up)
             return pause_s
         # A write that was routed before this step goes only to the replicas of its time. If this node
         # reported the step now, a new replica could finish its copy before that write arrives, and miss it.
-        if self._oldest_view() < self._first_view:
+        if self._oldest_view() < self._step_start.view_number:
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
         if any(bucket.has_prepared_copy for bucket in self._buckets.converting.values()):
@@ -251,15 +254,20 @@ class RebalancingService(BackgroundWorker):
     def obstacle(self, layout: Layout, given_up: Collection[NodeId] = ()) -> str:
         """Return why the nodes that are down keep a current or planned rebalancing from finishing, or ``""``.
 
+        This only advises operators, and predicts the waits of ``_step`` and ``_fetch_all``.
+
         Args:
             given_up: These nodes will cease to be members, so nothing waits for their data.
         """
         members, before = self._members, layout.before
+        # The nodes that can neither send nor receive data now. They include former members and `given_up`.
         unlinked = {*layout.all_nodes} - {members.me, *members.linked()}
         if before is None or not unlinked:
             return ""
-        down, changes = members.absent() - {*given_up}, self._changes(layout)
-        if (reason := missing_majority(layout, down, changes)) or layout.step != COPYING:
+        # The rebalancing waits only for the unlinked nodes that remain members.
+        awaited = members.absent() - {*given_up}
+        changes = self._changes(layout)
+        if (reason := missing_majority(layout, awaited, changes)) or layout.step != COPYING:
             return reason
         receivers = self._incomplete_nodes(layout)
         if stopped := sorted(unlinked.intersection(receivers)):
@@ -269,9 +277,8 @@ class RebalancingService(BackgroundWorker):
             old, new = _replicas(layout, change, incoming(layout, change).get(node, ()))
             for partition, nodes in old.items():
                 unsynced = [replica for replica in nodes if replica in unlinked]
-                if (waited := sorted(down.intersection(nodes))) and self._may_miss_write(
-                    layout, change, node, unsynced, nodes, new[partition]
-                ):
+                waited = sorted(awaited.intersection(nodes))
+                if waited and self._may_miss_write(layout, change, node, unsynced, nodes, new[partition]):
                     return f"some writes may be only on nodes that are down: {', '.join(waited)}"
         return ""
 
@@ -315,13 +322,14 @@ class RebalancingService(BackgroundWorker):
         """Start another cleanup of all keys, once per layout. Returns True when it has finished.
 
         A tombstone purge proof polls this, because a late request may have left a value here after the first
-        cleanup, which no delete reaches.
+        cleanup, which no delete reaches. The proof calls this only after its DRAIN step, which has ended all
+        such requests and hints (``purging/leader.py``). So this cleanup need not wait for ``_LATE_S``.
         """
         mark = self._members.state.layout.mark
-        if self._rescan_mark != mark:
-            self._rescan_mark = mark
+        if self._rescan_wanted_mark != mark:
+            self._rescan_wanted_mark = mark
             self._wake.set()
-        return self._rescanned_mark == mark
+        return self._rescan_done_mark == mark
 
     # Statistics.
 
@@ -332,55 +340,14 @@ class RebalancingService(BackgroundWorker):
 
     def statistics(self) -> RebalancingStatistics:
         """Return a snapshot of this node's progress in the rebalancing."""
-        layout, progress = self._members.state.layout, self._fetcher.statistics
-        cleaned = self._cleanup.progress
-        me = self._members.me
-        total = len(
-            {
-                partition
-                for change in self._changes(layout)
-                for partition in incoming(layout, change).get(me, ())
-            }
-        )
-        done = (
-            total
-            if self._fetched_mark == layout.mark or layout.step > COPYING
-            else min(progress.copied, total)
-        )
-        keys, size = progress.keys - self._keys_before, progress.bytes - self._bytes_before
-        return RebalancingStatistics(
-            step=STEP_NAMES[layout.step],
-            partitions_total=total,
-            partitions_done=done,
-            keys=keys,
-            bytes=size,
-            bytes_total=size * total // done if done else 0,
-            bytes_per_second=int(self._bytes_per_second),
+        layout = self._members.state.layout
+        return self._meter.statistics(
+            layout,
+            self._changes(layout),
+            is_fetched=self._fetched_mark == layout.mark,
+            waits=self.waits,
             bytes_per_second_max=self.bytes_per_second_max,
-            surplus=cleaned.partitions - cleaned.done,
-            partition_bytes=self._partition_bytes(),
-            error=self.waits or "; ".join(progress.errors[:1]),
-            keys_received_total=progress.keys,
-            bytes_received_total=progress.bytes,
-            bytes_given_back_total=cleaned.bytes,
-            usage=self._usage(),
-            work=tuple(self._other_work()),
         )
-
-    def _partition_bytes(self) -> int:
-        """Return the mean size of the partitions that this node holds with the default N."""
-        view = self._members.view
-        held = int((view.targets(BucketProperties().n).primaries == view.me).sum())
-        return self._live_bytes() // held if held else 0
-
-    def _measure(self) -> None:
-        """Update the moving average of the rate at which data arrives."""
-        now_ns, size = self._clock.monotonic_ns(), self._fetcher.statistics.bytes
-        then_ns, before = self._measured
-        if now_ns > then_ns:
-            rate = (size - before) * 1e9 / (now_ns - then_ns)
-            self._bytes_per_second += (rate - self._bytes_per_second) / _RATE_SAMPLES
-            self._measured = (now_ns, size)
 
     # Fetching.
 
@@ -391,7 +358,7 @@ class RebalancingService(BackgroundWorker):
         finished one would be in no copy. This withdraws an earlier report of completion. If another node has
         already advanced the layout on that report, anti-entropy brings what the bucket's replicas lack.
         """
-        self._fetched_mark = -1
+        self._fetched_mark = _NO_MARK
         if self._fetching is not None:
             self._fetching.cancel()
 
@@ -401,17 +368,16 @@ class RebalancingService(BackgroundWorker):
         try:
             while not work.done() and self._members.state.layout.mark == layout.mark:
                 self._members.report(layout.mark, is_whole=False)
-                self._measure()
+                self._meter.sample_rate()
                 await asyncio.wait({work}, timeout=_POLL_S)
         finally:
             work.cancel()
-        self._bytes_per_second = 0.0
+        self._meter.reset_rate()
         await end(work)
 
     async def _fetch_all(self, layout: Layout) -> None:
         """Fetch all new partitions. Sets ``_fetched_mark`` on success, and otherwise notes the reason."""
         me = self._members.me
-        # The members that have not left the cluster, whether they are up or down.
         present = self._members.present()
         site_of = layout.zones
         names = self._members.view.site_names
@@ -422,7 +388,8 @@ class RebalancingService(BackgroundWorker):
                 continue
             old, new = _replicas(layout, change, partitions)
             # If a partition is new to this site, only one replica copies it across the WAN. The others wait
-            # for that neighbour, and then copy from it.
+            # for that neighbour, and then copy from it. The neighbour always has a smaller name than this
+            # node, for every partition and N, so the waits form no cycle. An unlinked one is not waited for.
             neighbours = selection.first_at_new_site(me, old, new, site_of)
             for node in sorted({*neighbours.values()} & {*self._members.linked()}):
                 if not self._members.reports.is_whole(node, layout.mark):
@@ -471,10 +438,11 @@ class RebalancingService(BackgroundWorker):
     async def _clean_up(self, layout: Layout) -> float:
         """Remove the keys of which this node is no replica; returns the seconds until the next call.
 
-        After a change of the layout all keys are checked, because buckets differ in their N. Later calls
-        check only the partitions that this node holds for no bucket.
+        Each call is one pass. Until the cleanup of a layout is complete, and for ``ensure_cleaned_up``, it
+        checks all keys, because buckets differ in their N. Otherwise it checks only the partitions that this
+        node holds for no bucket.
         """
-        late_until_ns = self._stepped_ns + int(_LATE_S * 1e9)
+        late_until_ns = self._step_start.at_ns + int(_LATE_S * 1e9)
         began_ns = self._clock.monotonic_ns()
         view = self._members.view
         factors = sorted(self._buckets.replica_counts(), key=in_order)
@@ -482,7 +450,7 @@ class RebalancingService(BackgroundWorker):
         foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in factors}
         foreign_for_all = np.all([*foreign_by_n.values()], axis=0)
         # `ensure_cleaned_up` has asked for a second cleanup under this layout, which is not done yet.
-        rescans = self._rescan_mark == layout.mark and self._rescanned_mark != layout.mark
+        rescans = self._rescan_wanted_mark == layout.mark and self._rescan_done_mark != layout.mark
         scans_all = rescans or self._cleaned_mark != layout.mark
         is_done = True
         for n, is_foreign in foreign_by_n.items():
@@ -495,14 +463,14 @@ class RebalancingService(BackgroundWorker):
         if not is_done or self._members.state.layout.mark != layout.mark:
             return _RETRY_S
         if rescans:
-            self._rescanned_mark = layout.mark
+            self._rescan_done_mark = layout.mark
         if self._cleaned_mark != layout.mark:
             # A request under the previous layout may write to a partition that this pass has already cleaned.
             # So only a pass that has begun after `_LATE_S` completes the cleanup.
             if began_ns < late_until_ns:
                 return max(0, late_until_ns - self._clock.monotonic_ns()) / 1e9
             self._cleaned_mark = layout.mark
-            self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
+            self._persist(CLEANED_UP, layout.mark.to_bytes(8, "big"))
         return _REST_S
 
 
@@ -530,8 +498,8 @@ def _may_hold_write_quorum(
         own: The site of the new replica.
         unsynced, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
     """
-    # A negative `w` stands for a quorum that is counted by site, such as `w=local`. Otherwise `write` is
-    # the number of replicas that a write needs.
+    # A negative `w` stands for a quorum that is counted by site, such as `w=local`. Otherwise every
+    # acknowledged write is on at least `acknowledged_min` replicas.
     if sizes.w >= 0:
         return len(unsynced) >= sizes.acknowledged_min
     sites = site_quorums.sites_with_quorum(unsynced, old)

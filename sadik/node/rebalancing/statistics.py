@@ -39,9 +39,9 @@ class RebalancingStatistics:
         keys_received_total: By copying, since the process started.
         bytes_received_total: By copying, since the process started.
         bytes_given_back_total: Removed by cleanup, since the process started.
-        usage: The node's capacity and total data. None from earlier versions.
+        usage: The node's capacity and total data. None from older releases.
         work: The progress of the node's other long-running background work.
-        buckets: The amount of data in each bucket that the request names. Empty from earlier versions.
+        buckets: The amount of data in each bucket that the request names. Empty from older releases.
     """
 
     step: str = "settled"

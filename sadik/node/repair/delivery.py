@@ -45,7 +45,7 @@ class RecordDelivery:
         """Read the local version sets that key-only hints refer to.
 
         An unreadable record yields None, and is requested from the other replicas. Its hint stays until the
-        record is repaired.
+        record is repaired. Because of ``bytes_max``, the result may cover only a prefix of ``digests``.
         """
         version_sets = self._store.sets(digests, bytes_max)
         for digest in [key for key, stored in zip(digests, version_sets, strict=False) if stored is None]:

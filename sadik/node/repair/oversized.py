@@ -66,7 +66,7 @@ class OversizedSets:
         return list(self._noted.values())
 
     async def send(self, push: Callable[[list[Item]], Awaitable[bytes]], items: Sequence[Item]) -> bytes:
-        """Push items in one message, or else one by one. An oversized item gets the status LIMIT."""
+        """Push items in one message, or else one by one. Returns a status byte each, LIMIT if oversized."""
         if sum([len(name) + len(stored) for _, name, stored in items]) <= self.bytes_max:
             return await push(list(items))
         return bytes([(await push([item]))[0] if self.fits(item) else replica.LIMIT for item in items])

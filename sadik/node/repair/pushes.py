@@ -24,6 +24,8 @@ REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
 """The code in the packet header for each reason for a push."""
 TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "conversion": 60_000}
 """The time-out of a push for each reason. A push of hints waits for a sync."""
+STORED: Final = 0
+"""The status of a push for a version set that the receiver has merged, or had already."""
 
 
 def is_accepted(status: int) -> bool:
@@ -32,8 +34,8 @@ def is_accepted(status: int) -> bool:
 
 
 def as_push_statuses(merge_statuses: Iterable[int]) -> bytes:
-    """Convert the statuses of a merge to those of a push, in which every accepted version set has 0."""
-    return bytes(0 if is_accepted(status) else status for status in merge_statuses)
+    """Convert the statuses of a merge to those of a push, in which all accepted version sets are STORED."""
+    return bytes(STORED if is_accepted(status) else status for status in merge_statuses)
 
 
 @contextmanager
@@ -46,7 +48,7 @@ def peer_errors_as_unavailable() -> Iterator[None]:
 
 
 async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -> bytes:
-    """Send version sets to a replica. Returns a status for each: 0 if the replica has stored it.
+    """Send version sets to a replica. Returns a status for each: STORED, or why it was refused.
 
     Raises:
         InvalidRequest: Nothing to send.

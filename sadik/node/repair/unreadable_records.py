@@ -15,6 +15,9 @@ bucket if the engine still knows it.
 ``Trees.unreadable`` lists the records to repair, by digest. Its value is True for a record that is *lost*:
 permanently corrupt and absent from all other replicas, but not given up. Reads of a lost record still fail,
 but rebalancing and tombstone purging do not wait for it, because no repair can come.
+
+A record that another replica cannot read either is never lost, because that replica's error may be transient.
+If both are corrupt for good and no other has the key, proofs wait until a client writes the key again.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from enum import Enum, auto
 from functools import partial
+from typing import Final
 
 from sadik.errors import SadikError
 from sadik.ids import NodeId
@@ -38,6 +42,9 @@ from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.pushes import is_accepted
 
 log = logging.getLogger("sadik.exchange")
+
+ANY_SPACE: Final = 0
+"""A space that no bucket has. Asked for its N, the registry returns that of all buckets."""
 
 
 class _Outcome(Enum):
@@ -67,8 +74,8 @@ class UnreadableRecords:
         self._call = call
         self._copies = copies
 
-    def may_give_up(self, space: int = 0) -> bool:
-        """Return True if every key of a space has another replica. Space 0 stands for all buckets."""
+    def may_give_up(self, space: int = ANY_SPACE) -> bool:
+        """Return True if every key of a space has another replica."""
         return min(map(count_of, self._copies(space))) > 1
 
     def has_repairable(self) -> bool:
@@ -82,17 +89,17 @@ class UnreadableRecords:
             StorageError: The engine refused; the others are left for later, too.
         """
         # Only this method removes entries, and one round runs at a time. So an entry outlasts an `await`.
-        is_lost = self._local_replica.trees.unreadable
+        unreadable = self._local_replica.trees.unreadable
         # A node that has failed to respond is not asked again in this round.
         silent: set[NodeId] = set()
-        # Space 0 stands for all buckets. While a bucket's N changes, its old replicas may have the key too.
-        copies = [*self._copies(0), *(resize.before for resize in view.layout.resized)]
-        for digest in list(is_lost):
+        # While a bucket's N changes, its old replicas may have the key too.
+        copies = [*self._copies(ANY_SPACE), *(resize.before for resize in view.layout.resized)]
+        for digest in list(unreadable):
             match await self._repair(digest, _other_replicas(view, copies, digest), silent, progress):
                 case _Outcome.RESOLVED | _Outcome.NO_REPLICAS:
-                    del is_lost[digest]
+                    del unreadable[digest]
                 case _Outcome.LOST:
-                    is_lost[digest] = True
+                    unreadable[digest] = True
 
     async def _repair(
         self, digest: bytes, others: Sequence[NodeId], silent: set[NodeId], progress: ExchangeProgress
@@ -154,7 +161,7 @@ class UnreadableRecords:
                 log.debug("cannot ask node %s for the record %s: %s", node, digest.hex(), error)
                 silent.add(node)
                 return None
-            if not answers:
+            if not answers:  # A reply may cover only a prefix of the keys.
                 return None
             (peer,) = answers
             if peer is None:  # The peer's version set is equal.

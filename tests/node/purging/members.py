@@ -41,7 +41,9 @@ class Member:
             targets=lambda n: SimpleNamespace(primaries=np.array([[0, 1]])),
         )
         self.hints = SimpleNamespace(waiting=[])
-        self.exchange = SimpleNamespace(merges_busy_keys=False, rounds_begun=5, last_complete_round=4, hops=1)
+        self.exchange = SimpleNamespace(
+            merges_busy_keys=False, rounds_begun=5, last_round_for_proof=4, hops=1
+        )
         self.participant = ProofParticipant(
             members=self,
             peers=self,

@@ -36,7 +36,7 @@ class Giver:
             throttle=node.rebalancing_throttle,
             clock=node.clock,
             entropy=SeededEntropy(1),
-            layout=lambda: self.layout or node.anti_entropy.begin().layout,
+            layout_mark=lambda: self.layout or node.anti_entropy.begin().layout,
             before_removal=node.fallback.copy_into_hints,
         )
         view = node.members.view

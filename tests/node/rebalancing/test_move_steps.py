@@ -14,6 +14,7 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
 from sadik.node.rebalancing.copying import FetchStatistics
+from sadik.node.rebalancing.progress import RebalancingMeter
 from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
@@ -39,23 +40,31 @@ class Mover:
         )
         self.clean_up = AsyncMock(side_effect=lambda n, partitions, owners: partitions)
         self.buckets, self.sync_layout = BucketRegistry(MemoryEngine()), AsyncMock()
-        self.oldest_view, self.blocker, self.has_late_writes = 1, "", False
+        self.oldest_view, self.blocker, self.has_hints_for_only_replica = 1, "", False
+        cleanup = Mock(progress=CleanupProgress(), clean_up=self.clean_up)
+        meter = RebalancingMeter(
+            members=self.members,
+            fetcher=self.fetcher,
+            cleanup=cleanup,
+            live_bytes=lambda: 8000,
+            usage=Mock(),
+            other_work=list,
+            clock=clock,
+        )
         self.service = moves.RebalancingService(
             members=self.members,
             buckets=self.buckets,
             fetcher=self.fetcher,
-            cleanup=Mock(progress=CleanupProgress(), clean_up=self.clean_up),
+            cleanup=cleanup,
             throttle=Throttle(ThrottleController(clock, lambda: 0)),
             oldest_view=lambda: self.oldest_view,
             sync_layout=self.sync_layout,
-            live_bytes=lambda: 8000,
-            has_late_writes=lambda: self.has_late_writes,
+            has_hints_for_only_replica=lambda: self.has_hints_for_only_replica,
             blocker=lambda: self.blocker,
-            usage=Mock(),
-            other_work=list,
+            meter=meter,
             clock=clock,
             stored={},
-            store=self.stored.__setitem__,
+            persist=self.stored.__setitem__,
         )
         self.show()
         self.service.start()
@@ -166,7 +175,7 @@ async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(mon
     await pass_ms(2000)
     assert (node.reports_whole(), list(node.stored)) == (True, [moves.CLEANED_UP])
     node.clean_up.reset_mock()
-    node.has_late_writes = True
+    node.has_hints_for_only_replica = True
     await pass_ms(61_000)
     assert (node.reports_whole(), node.clean_up.called) == (False, False)
     node.clean_up.side_effect = [[], range(8)]

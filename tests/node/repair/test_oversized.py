@@ -78,7 +78,7 @@ def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
             await cluster.repair(asker)
             exchange = cluster.node(asker).anti_entropy
             assert has_small_keys(cluster, "n3")
-            assert (exchange.statistics().errors, exchange.last_complete_round) == ((), 0)
+            assert (exchange.statistics().errors, exchange.last_round_for_proof) == ((), 0)
             await follow_the_advice(cluster, "n1")
             await cluster.repair()
             assert cluster.equal()

@@ -29,7 +29,7 @@ def started(**options):
 
 
 def results(service):
-    return service.full_rounds, service.last_round_with_live_peers, service.last_complete_round
+    return service.rounds_with_all_nodes, service.last_round_with_live_peers, service.last_round_for_proof
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ async def test_a_gap_starts_rounds_until_one_has_reached_all_nodes():
     await pass_ms(1)
     service.note_gap(b"0")
     await pass_ms(1000)
-    assert (service.statistics().rounds, service.is_complete, service.last_complete_round) == (1, False, 0)
+    assert (service.statistics().rounds, service.is_complete, service.last_round_for_proof) == (1, False, 0)
     cluster.show(cluster.layout, NAMES)
     await pass_ms(13_000)
     assert (service.statistics().rounds, service.is_complete) == (2, True)
@@ -128,7 +128,7 @@ async def test_an_unreadable_record_is_fetched_at_once():
     cluster.sides[FIRST].engine.corrupt = {address(1)}
     service.repair_record(address(1))
     await pass_ms(1000)
-    assert (cluster.sides[FIRST].get(1), service.full_rounds) == (one(1, 1), 0)
+    assert (cluster.sides[FIRST].get(1), service.rounds_with_all_nodes) == (one(1, 1), 0)
 
 
 @in_virtual_time

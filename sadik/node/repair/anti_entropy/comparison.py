@@ -109,7 +109,7 @@ class MerkleComparison:
         shared: Returns the partitions that both nodes are primaries of for a given N, ascending.
         progress: Accumulates the counts of this comparison.
         call: Sends the peer an EXCHANGE call, and returns the reply's payload.
-        push: Sends the peer version sets to merge. Returns a status for each, 0 if it is durable there.
+        push: Sends the peer version sets to merge. Returns a status for each (``pushes.push``).
         pause: Waits long enough for writes in flight to arrive.
         merge_busy_keys: Also merge the keys that are being written on both nodes.
         pages: Copies partitions in bulk. With None, all keys are repaired individually.
@@ -117,7 +117,7 @@ class MerkleComparison:
     Attributes:
         covered: For the last N compared, the partitions in which this node now has all that the peer had at
             the beginning. Unbuilt partitions are left out, and so are those with an unreadable or refused
-            record.
+            record. Busy keys are covered only with ``merge_busy_keys``.
     """
 
     def __init__(

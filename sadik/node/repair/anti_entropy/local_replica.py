@@ -129,7 +129,8 @@ class LocalReplica:
     def matches_peer(self, local: KeyState, peer_pruned: bytes | None) -> bool:
         """Return True if the peer has the same version set, or the same one after purging by age.
 
-        The peer may have collected tombstones that this node must keep while some node is down.
+        The peer may have collected tombstones that this node must keep while some node is down. A key
+        that is absent here also matches an unreadable one (None), because this node has nothing to send.
         """
         if not local.pruned or local.pruned == peer_pruned:
             return local.pruned == (peer_pruned or b"")

@@ -44,7 +44,7 @@ NODES_MAX: Final = 1024
 """The most inner tree nodes in a request. That covers a group of partitions, in replies of 512 KiB."""
 LEAVES_MAX: Final = 1024
 PAGE_KEYS_MAX: Final = 256
-"""The most keys in a listing, which takes 1 to 2 ms. Each engine scan also uses up one of them."""
+"""The most keys in a listing, which takes 1 to 2 ms. Each engine scan counts as one more key."""
 PAGE_BYTES_MAX: Final = 1 << 20
 """The most bytes of version sets read for a listing or sent in a reply. A larger set is sent alone."""
 SETS_KEYS_MAX: Final = 64
@@ -144,8 +144,8 @@ class Begun(Packed, frozen=True):
 class Flags(Packed, frozen=True):
     """The reply to ``Roots`` or ``Same``: a status byte for each partition or key, or a refusal.
 
-    A partition is EQUAL, DIFFERENT or UNBUILT. A key is EQUAL or not, and only the first keys may be
-    answered.
+    A partition is EQUAL, DIFFERENT or UNBUILT. A key is EQUAL or not, and the reply may cover only a
+    prefix of the keys.
 
     ``unreadable`` lists the partitions (uint16 each) in which the responder has unreadable records. It may
     have held more there than its trees show.

@@ -27,5 +27,11 @@ def shared_partitions(view: View, node: NodeId, n: Copies, *, once_per_site: boo
 
 
 def nearest_first(view: View) -> list[NodeId]:
-    """Order the nodes by site, so that missing data comes from the local site if possible."""
+    """Return all nodes by site, this node's site first, so that missing data comes from there if possible."""
     return [view.nodes[number] for number in np.argsort(view.sites, kind="stable").tolist()]
+
+
+def comparisons_in_round(view: View, me: NodeId, n: Copies, *, once_per_partition: bool) -> int:
+    """Return how many partitions a round with all peers compares for one N, for reports of its progress."""
+    shared = [p for node in view.nodes if node != me for p in shared_partitions(view, node, n)]
+    return len({*shared}) if once_per_partition else len(shared)

@@ -1,6 +1,7 @@
 """Validates and unpacks the responder's replies to ``Keys`` and ``Sets`` (``messages.py``).
 
-Each function raises ``ProtocolError`` for a reply that is malformed, or does not match its request.
+Each function raises ``ProtocolError`` for a reply that is malformed, or has keys that were not requested.
+Keys are named by their digests here.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def read_items(
 ) -> list[KeyState | None]:
     """Check the reply to ``Sets``, and return the peer's keys. None stands for an equal key.
 
-    Like the reply, the result may cover only the first of ``keys``.
+    Like the reply, the result may cover only a prefix of ``keys``, even an empty one.
     """
     version_sets = iter(reply.sets)
     peer_keys: list[KeyState | None] = []

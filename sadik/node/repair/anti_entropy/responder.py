@@ -108,7 +108,7 @@ class ExchangeResponder:
 
         A key is compared without its purgeable tombstones (``pruned``), but sent with them (``full``).
 
-        The request also returns the fingerprint that this node has listed for each key, in its reply to
+        The request also carries the fingerprint that this node has listed for each key, in its reply to
         ``Keys``. If the key has another one by now, it is CHANGED instead of DIFFERENT. The peer recognizes
         from this the keys that clients are writing.
         """

@@ -8,15 +8,16 @@ site first, followed by the repair of this node's unreadable records.
 pushes the version sets that the peer lacks. This module also receives the peers' calls, and passes them to
 ``responder.py``. All messages use the bulk lane, and both sides are throttled in favour of clients.
 
-**States.** A node runs one round at a time, of one of three kinds (``RoundKind``):
+**States.** A node runs one round at a time, of one of three kinds (``RoundKind``)::
 
-* In a PERIODIC round the node with the smaller id initiates, so each pair compares once. Between two sites
-  only one replica of each site compares a partition. The others get the differences within their site.
-* A round AFTER_LOST_HINTS compares all shared partitions with all peers.
-* An URGENT round does so too, or compares one partition with all peers. It runs on request, and while this
-  node is incomplete.
+    kind               runs                              peers              a live peer with waiting hints
+    PERIODIC           every ``interval_ms``             with a greater id  is skipped
+    AFTER_LOST_HINTS   after hints were dropped          all                is skipped
+    URGENT             on request, and while incomplete  all                is compared
 
-A round is *full* if it compares all shared partitions with all peers.
+A request may name a single partition. A round is *full* if it tries to compare all shared partitions with all
+peers. In a PERIODIC round each pair of nodes compares once, and between two sites only one replica of each
+site compares a partition. The others get the differences within their site.
 
 A node is *incomplete* in three cases:
 
@@ -26,10 +27,9 @@ A node is *incomplete* in three cases:
 
 **Invariants.**
 
-* A node becomes complete only after a full round without errors.
+* A node becomes complete only after a full round that has left out no node.
 * Repairs only merge version sets, so an exchange may stop at any point, and never undoes a newer write.
 * Two nodes are compared only while they have the same layout and bucket metadata.
-* Only an URGENT round includes a live peer for which hints wait, because these bring the same writes.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison, PageCopier, wait_for_flushes
 from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin
-from sadik.node.repair.anti_entropy.partners import nearest_first, shared_partitions
+from sadik.node.repair.anti_entropy.partners import comparisons_in_round, nearest_first, shared_partitions
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
 from sadik.node.repair.anti_entropy.statistics import ExchangeProgress, ExchangeStatistics
 from sadik.node.repair.hints.store import HintStore
-from sadik.node.repair.unreadable_records import UnreadableRecords
+from sadik.node.repair.unreadable_records import ANY_SPACE, UnreadableRecords
 from sadik.node.throttle import Throttle
 
 log = logging.getLogger("sadik.exchange")
@@ -93,7 +93,7 @@ class RoundKind(Enum):
 
 
 class _RoundStart(NamedTuple):
-    """The view and the node's counters at the start of a round."""
+    """The view and this node's counts of losses and failures at the start of a round."""
 
     view: View | None
     hint_losses: int
@@ -105,12 +105,12 @@ class AntiEntropy(BackgroundWorker):
     """Runs this node's anti-entropy rounds after ``start``, and answers its peers at any time.
 
     Args:
-        push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
-            if it is durable there.
+        push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each
+            (``pushes.push``).
         interval_ms: The mean wait between two rounds. With 0, rounds run only on request, after hints were
             lost, and while this node is incomplete.
         sync_data: Returns once all current data is on disk.
-        copies: Given a space (the engine's label of a bucket), returns that bucket's N. For space 0 it
+        copies: Given a space (the engine's label of a bucket), returns that bucket's N. For ``ANY_SPACE`` it
             returns the N of all buckets.
         buckets_digest: Returns the digest of the bucket metadata. Nodes whose digests differ are not
             compared.
@@ -118,17 +118,17 @@ class AntiEntropy(BackgroundWorker):
         pause_ms: The pause before a difference is checked again.
     Attributes:
         rounds_begun: The number of the last round that has begun.
-        full_rounds: The count of full rounds that have reached every node of the layout. Purging by age needs
-            one if rounds are manual.
-        last_round_with_live_peers: The number of the last URGENT round that has compared all shared
-            partitions with every live node.
-        last_complete_round: The number of the last round that counts for a purge proof: it has skipped no
+        rounds_with_all_nodes: Counts the full rounds that have left out no node, not even one that is down.
+            Without periodic rounds, purging by age waits for these.
+        last_round_with_live_peers: The number of the last full URGENT round that has reached every node that
+            is up. Failbacks and takeover wait for it.
+        last_round_for_proof: The number of the last round that counts for a purge proof: it has skipped no
             key, and no live peer with which this node has to initiate. A periodic round qualifies although
             it leaves out the peers with smaller ids, because a proof waits for such a round at every node.
         merges_busy_keys: Rounds also merge the keys that clients are writing to. Tombstone purging sets this.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
-        refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
-            is not allowed.
+        refill: Returns an exchange's bulk copier (``rebalancing/refills.py``), or None to copy key by key. It
+            gets the peer, the round's counters, and a function that the copier must call after each page.
         on_empty: Called with each new value of ``is_empty``.
     """
 
@@ -174,15 +174,16 @@ class AntiEntropy(BackgroundWorker):
         self._peer = ""
         self._round = ExchangeProgress()
         self._total = ExchangeProgress()
-        # `_errors` has this round's failures, and also the nodes that a full round has skipped. `_failures`
-        # counts only failures. `_record_failure_of` updates both, and any new kind of failure must use it.
+        # This round has not compared with some node that it should have (`_leave_out`).
+        self._has_left_out_nodes = False
+        # The first few reasons for that, only for operators.
         self._errors: list[str] = []
         self._failures = self._exchanges = 0
         self.rounds_begun = self._rounds_finished = 0
         # The results of rounds, which only `_record_results` sets.
-        self.full_rounds = 0
+        self.rounds_with_all_nodes = 0
         self.last_round_with_live_peers = 0
-        self.last_complete_round = 0
+        self.last_round_for_proof = 0
         self._is_empty = False
         # `_rounds_finished` when `is_empty` last changed, for the backoff.
         self._rounds_when_empty = 0
@@ -230,6 +231,8 @@ class AntiEntropy(BackgroundWorker):
     def has_caught_up(self) -> bool:
         """True if this node is complete, or its latest round has brought all that the live nodes have."""
         # An incomplete node cannot become complete while a peer is down, but should coordinate meanwhile.
+        # For it this is False during each round. That only delays a demoted node's return until the pause
+        # after the round, because takeover demotes no node for it (`takeover/service.py`).
         return self.is_complete or 0 < self.last_round_with_live_peers == self.rounds_begun
 
     @property
@@ -314,16 +317,10 @@ class AntiEntropy(BackgroundWorker):
         if view is None or began_ns is None or not self._running:
             return []
         # The refill of an empty node gets nearly all keys from the first replica of each partition.
-        shared = [
-            [
-                partition
-                for node in view.nodes
-                if node != self._me
-                for partition in shared_partitions(view, node, n)
-            ]
-            for n in self._copies(0)
-        ]
-        total = sum(len({*partitions} if self.is_empty else partitions) for partitions in shared)
+        total = sum(
+            comparisons_in_round(view, self._me, n, once_per_partition=self.is_empty)
+            for n in self._copies(ANY_SPACE)
+        )
         part, taken_ns = self._round.partitions_done / max(1, total), self._clock.monotonic_ns() - began_ns
         return [WorkProgress.of("refill" if self.is_empty else "repair", part, taken_ns)]
 
@@ -369,6 +366,7 @@ class AntiEntropy(BackgroundWorker):
         self._running = True
         self._total += self._round
         self._round = ExchangeProgress()
+        self._has_left_out_nodes = False
         self._errors = []
         self._resumed_ns = self._clock.monotonic_ns()
         self._urgent_since_ns = self._resumed_ns if kind is RoundKind.URGENT and partition is None else None
@@ -386,7 +384,11 @@ class AntiEntropy(BackgroundWorker):
             self._peer = ""
 
     async def _exchange_with_peers(self, kind: RoundKind, partition: int | None) -> list[NodeId]:
-        """Run the exchanges of a round. Returns the live peers that were skipped because of their hints."""
+        """Run the exchanges of a round. Returns the live peers that were skipped because of their hints.
+
+        A change of the layout makes the round fail: this loop waits only within ``_compare``, which checks
+        the layout at its end.
+        """
         view = self._view
         skipped: list[NodeId] = []
         # A node outside the layout has no data to repair, so its round succeeds. If it joins, rebalancing
@@ -397,11 +399,12 @@ class AntiEntropy(BackgroundWorker):
         for node in nearest_first(view):
             if node == self._me or (node < self._me and not all_peers):
                 continue
+            # Hints bring the same writes as an exchange would.
             is_getting_hints = node in self._hints.waiting and node not in view.down
             if is_getting_hints and kind is not RoundKind.URGENT:
                 skipped.append(node)
                 if all_peers:
-                    self._note_error(node, "skipped, because hinted handoff to it is in progress")
+                    self._leave_out(node, "skipped, because hinted handoff to it is in progress")
             else:
                 await self._exchange(node, partition, all_peers=all_peers)
         return skipped
@@ -411,8 +414,8 @@ class AntiEntropy(BackgroundWorker):
         # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
         # while B is down, B may have the only copy of a write that A and B had acknowledged.
         # Refused keys are ignored, because an oversized one would keep the node incomplete for good.
-        if kind is not RoundKind.PERIODIC and not self._errors:
-            self.full_rounds += 1
+        if kind is not RoundKind.PERIODIC and not self._has_left_out_nodes:
+            self.rounds_with_all_nodes += 1
             # The round repairs only the losses from before its start. A later one, such as a second drop of
             # the caches, may remove records that the round has already fetched.
             if self._gaps == start.gaps:
@@ -420,8 +423,8 @@ class AntiEntropy(BackgroundWorker):
                 self._gap_buckets.clear()
             self._losses_repaired = start.hint_losses
             self._gaps_filled = start.gaps
-        # 2. This node has all that the live nodes have (`has_caught_up`). Nodes that are down are in
-        # `_errors`, but are no failures.
+        # 2. This node has all that the live nodes have (`has_caught_up`). A node that is down is left out,
+        # but that is no failure.
         if kind is RoundKind.URGENT:
             self.last_round_with_live_peers = self.rounds_begun
         # 3. The round counts for a purge proof, so it must have skipped no key. If a replica has missed a
@@ -429,7 +432,7 @@ class AntiEntropy(BackgroundWorker):
         # may have brought a replica that this round has left out.
         is_same_view = start.view is not None and start.view is self._view
         if is_same_view and not has_skipped_peers and not self._has_skipped_keys():
-            self.last_complete_round = self.rounds_begun
+            self.last_round_for_proof = self.rounds_begun
 
     def _has_skipped_keys(self) -> bool:
         """Return True if this round has left out some keys, or this node must still repair some data.
@@ -457,19 +460,19 @@ class AntiEntropy(BackgroundWorker):
             left = (
                 progress.unbuilt + progress.keys_repaired + progress.keys_unreadable + progress.keys_refused
             )
-            if not left and not self._errors:
+            if not left and not self._has_left_out_nodes:
                 await self.accept_lost_regions()
                 log.warning("anti-entropy with all nodes completed; discarded the corrupt data")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
         """Compare one partition, or all shared ones, with a node, unless that node is down."""
         view = self._view
-        # The node has left the layout. That change has made an earlier exchange of this round fail.
+        # The node has left the layout. That has made this round fail already (`_exchange_with_peers`).
         if view is None or node not in view.nodes:
             return
         if not view.up[view.nodes.index(node)]:
             if all_peers:
-                self._note_error(node, "is down")
+                self._leave_out(node, "is down")
             return
         self._peer = node
         self._exchanges += 1
@@ -573,10 +576,12 @@ class AntiEntropy(BackgroundWorker):
         except Exception as error:
             # Catch everything, because a dead loop would silently end anti-entropy.
             self._failures += 1
-            self._note_error(node, str(error))
+            self._leave_out(node, str(error))
             bug = None if isinstance(error, SadikError) else error
             log.warning("anti-entropy with node %s failed: %s", node, error, exc_info=bug)
 
-    def _note_error(self, node: NodeId, reason: str) -> None:
+    def _leave_out(self, node: NodeId, reason: str) -> None:
+        """Note a node that has failed, or that a round with all peers has skipped."""
+        self._has_left_out_nodes = True
         if len(self._errors) < ERRORS_KEPT:
             self._errors.append(f"{node}: {reason}")

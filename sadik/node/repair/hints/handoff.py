@@ -2,8 +2,8 @@
 
 **Purpose.** A replica that was down should catch up without waiting for anti-entropy. A hint's *owner* is its
 target node. If the owner has left the layout, or is no longer a replica of the key, the key's current
-primaries get the hint instead. A hint either holds a version set, or is *key-only*: it names a key of which
-this node is itself a replica.
+primaries get the hint instead. A hint holds a version set, or is *key-only* (``Hint.local``): it names a key
+of which this node is itself a replica. A hint that merges one of each kind is both.
 
 **Messages.** This node pushes packets of version sets (REPAIRS calls, ``../pushes.py``). The receiver
 merges them, and returns a status for each once they are on disk.
@@ -21,8 +21,8 @@ repair. A few packets are in flight per owner, throttled in favour of clients.
   is unreadable, the hint stays. If the key is gone, the hint is removed.
 * If the local set exceeds a message, the hint is removed without sending that set. Such a hint could never be
   delivered, and while it waited, periodic anti-entropy would skip its owner for all other keys too.
-* A *void* hint is removed unsent too. A cache has evicted keys without its owner, which will be refilled
-  anyway, and the hint could resurrect an evicted key.
+* A *void* hint is removed unsent too. Its version set could resurrect a key that a cache has evicted while
+  the owner was absent (``features/caches/exclusion.py``). That owner will be refilled anyway.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ def decode(value: bytes | bytearray, name: bytes = b"", hint_digest: bytes = b""
     version, flags, length, _, stored_ms, key = _HEADER.unpack_from(data)
     stop = kernel.HEADER_BYTES + length
     version_set = data[stop:]
-    if version != _VERSION or not 1 <= flags <= kernel.KEY | kernel.SET or len(data) < stop or not length:
+    if version != _VERSION or not 1 <= flags <= (kernel.KEY | kernel.SET) or len(data) < stop or not length:
         raise CorruptRecord(f"invalid hint header: version {version}, flags {flags}, {len(data)} bytes")
     try:
         owner = NodeId(data[kernel.HEADER_BYTES : stop].decode())

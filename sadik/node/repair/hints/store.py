@@ -521,7 +521,7 @@ class HintStore:
             self._remove(owner, hint_digests, "dropped")
 
     def expire(self) -> bool:
-        """Remove hints that are too old, a page at a time; False when there is nothing to do.
+        """Remove hints that are too old, a page at a time. Returns False if the caller may pause.
 
         Nothing is read while no hint can have expired. Hints under delivery are left alone.
         """
