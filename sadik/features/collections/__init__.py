@@ -10,6 +10,7 @@ collection_cache.py     the in-memory index of each collection in use
 element_search.py       finds a live element without that cache
 preloading.py           loads large collections into that cache in advance
 quorum_reads.py         reads a whole collection from R replicas
+read_quorum.py          counts the responses to such a read
 comparison.py           its first attempt, with fingerprints and deltas
 replica_clocks.py       reads the replicas' clocks before a large delete
 remote_copies.py        the data that a transaction has fetched from other nodes

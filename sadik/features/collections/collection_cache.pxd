@@ -49,7 +49,7 @@ cdef class CollectionCache(WriteObserver):
     cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
     cdef Index _index
     cdef object __weakref__, _proxy
-    cdef public object _entries, _outside_limit, _failed, cold_reads, keep_alive
+    cdef public object _entries, _loading, _failed, _large, cold_reads, keep_alive
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
     cdef public MemoryLimit _memory
 
@@ -76,6 +76,6 @@ cdef class CollectionCache(WriteObserver):
     cdef _recount(self, CacheEntry cached)
     cdef _free_spare(self, CacheEntry cached)
     @cython.locals(cached=CacheEntry)
-    cdef _forget(self, bytes digest)
+    cdef _forget(self, bytes half)
     cpdef update(self, Batch batch)
     cpdef prefetch(self, bytes digests)

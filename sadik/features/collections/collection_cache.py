@@ -3,7 +3,7 @@
 A collection is loaded from the engine on first use, and every write keeps it up to date from then on
 (``kernels.collection_index``). Transactions and quorum reads (``quorum_reads.py``) use the cache.
 
-A collection's memory is its *index* plus its *spare* bytes: long names and values, which can be dropped and
+A collection's memory is its *index* plus its *spare* bytes: long names and values, which can be evicted and
 reread from disk. A collection is *large* if its index has ``_LARGE_BYTES``. Like the engine's key index, such
 an index is limited only by ``--memory-max``. All else has the cache's own limit, with second-chance eviction:
 
@@ -13,14 +13,17 @@ an index is limited only by ``--memory-max``. All else has the cache's own limit
 
 A collection is in one of these states. Writes update it exactly while it is in ``_index``.
 
-    state    in _index  holder      is_whole  ends when
-    loading  yes        None        False     its last page is read, or it is abandoned, replaced or cleared
-    cached   yes        CacheEntry  True      it is evicted
-    failed   yes        None        False     it is evicted; a record of it was unreadable
-    evicted  no         None        any       the commands that still refer to it have finished
+    state    in _index  listed in  holder      is_whole  ends when
+    loading  yes        _loading   None        False     its last page is read, or it is abandoned or evicted
+    cached   yes        _entries   CacheEntry  True      it is evicted
+    failed   yes        _failed    None        False     it is evicted; a record of it was unreadable
+    evicted  no         none       None        any       the commands that still refer to it have finished
 
-The cached ones are in ``_entries``, and the failed ones in ``_failed``. A cached one that ``is_outdated`` has
-failed to reread spare bytes, and its next use reloads it.
+A cached one that ``is_outdated`` has failed to reread spare bytes, and its next use reloads it. The lookups:
+
+    get      checks nothing, and does not count as a use
+    find     checks the key's name and kind, and applies the clear timestamp that the caller gives
+    current  is like ``find``, but takes the clear timestamp from the key's stored record
 
 An element's digest consists of the first ``half`` of its key's digest, and a ``low`` half of its own.
 Elements up to a collection's clear timestamp (``cleared_at``) are hidden.
@@ -171,12 +174,7 @@ class CacheEntry:
 
 
 class CollectionLoad:
-    """The progress of loading one collection into the cache.
-
-    Attributes:
-        after, last: The range of digests that is left.
-        is_intact: All records so far could be read.
-    """
+    """A load, with the digests that are left (``after``, ``last``). It ``is_intact`` until a read fails."""
 
     def __init__(self, digest: bytes, collection: kernel.CollectionIndex, is_intact: bool) -> None:
         self.digest = digest
@@ -238,11 +236,11 @@ class CollectionCache(WriteObserver):
         self._proxy = weakref.proxy(self)
         # By the first half of the digest, in eviction order.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
-        # By the same half, the collections whose index is not in ``bytes_used``: those that have been large,
-        # and those whose load takes several steps.
-        self._outside_limit: dict[bytes, kernel.CollectionIndex] = {}
-        # The halves of the failed collections, the oldest first.
-        self._failed: dict[bytes, None] = {}
+        # By the same half. A load is listed only once it pauses, as no other code can run before that.
+        self._loading: dict[bytes, kernel.CollectionIndex] = {}
+        self._failed: dict[bytes, kernel.CollectionIndex] = {}
+        # Those of ``_entries`` that have been large. One that shrinks stays here until it is evicted.
+        self._large: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
         self.cold_reads = cold_reads_of(engine)
         self.keep_alive: Callable[[], None] = lambda: None
@@ -255,13 +253,14 @@ class CollectionCache(WriteObserver):
         return self._bytes_max
 
     def large_bytes_now(self) -> int:
-        """The memory of the large collections at this moment, also of those that are being loaded."""
-        return sum([collection.bytes_used() for collection in self._outside_limit.values()])
+        """The memory of the large, loading and failed collections. It overlaps with ``bytes_used``."""
+        collections = [*self._large.values(), *self._loading.values(), *self._failed.values()]
+        return sum([collection.bytes_used() for collection in collections])
 
     def sample(self, count: int) -> list[kernel.CollectionIndex]:
         """Return up to ``count`` large collections, and up to ``count`` of the newest entries."""
-        halves = dict.fromkeys([*islice(self._outside_limit, count), *islice(reversed(self._entries), count)])
-        return [self._entries[half].collection for half in halves if half in self._entries]
+        halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
+        return [self._entries[half].collection for half in halves]
 
     def update(self, batch: columns.Batch) -> None:
         """Apply the writes of a batch to the cached collections."""
@@ -283,20 +282,17 @@ class CollectionCache(WriteObserver):
         view, cached = record.view, self.get(record.digest)
         if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
             return None
-        collection = cached.collection
-        if collection.cleared_at < view.cleared_at:
-            collection.advance_cleared_at(view.cleared_at)
-        # The cache cannot tell if it failed to advance, or has dropped elements that this record still shows:
-        # by a later clear timestamp, or by an expiry after the record's time.
-        if collection.cleared_at != view.cleared_at or collection.expired_at_ms > record.now_ms:
+        collection, now_ms = cached.collection, record.now_ms
+        # The cache cannot tell if it has dropped fields that expire only after the record's time.
+        if not self._advance_cleared_at(collection, view.cleared_at) or collection.expired_at_ms > now_ms:
             return None
-        return len(collection) > collection.count_expired(record.now_ms)
+        return len(collection) > collection.count_expired(now_ms)
 
     def forget_empty(self, digest: bytes) -> None:
         """Evict the collection of a deleted or expired key, if it has no elements left."""
         cached = self.get(digest)
         if cached is not None and not len(cached.collection):
-            self._forget(digest)
+            self._forget(digest[:8])
 
     def remove(self, digests: Sequence[bytes]) -> None:
         """Drop removed records, of elements or of keys, from the cached collections."""
@@ -311,16 +307,16 @@ class CollectionCache(WriteObserver):
                 # It may be the key's own record, so have that reread.
                 collection.record = None
             elif collection.is_outdated:
-                self._forget(digest)
+                self._forget(digest[:8])
             elif (cached := self._entries.get(digest[:8])) is not None:
                 # The peers still have the element, and their deltas would not resend it.
                 cached.peers = None
 
     def clear(self) -> None:
         """Evict all collections, because records were removed without a call of ``remove``."""
-        # A load in progress is in ``_outside_limit``, and its earlier pages may have such records too.
-        for half in [*self._entries, *self._outside_limit, *self._failed]:
-            self._forget(half + bytes(8))
+        # The earlier pages of a load in progress may have such records too.
+        for half in [*self._entries, *self._loading, *self._failed]:
+            self._forget(half)
 
     def shed(self, wanted_bytes: int, evicts_unused: bool) -> None:
         """Evict collections, the oldest first, because the node is short of memory.
@@ -330,10 +326,11 @@ class CollectionCache(WriteObserver):
         reloading it would scan them all.
 
         Args:
+            wanted_bytes: Stop once evicted collections add up to this. Freed spare bytes come on top.
             evicts_unused: Also evict the collections that were not used since the last call with this flag.
         """
         for half in list(self._failed):
-            self._forget(half + bytes(8))
+            self._forget(half)
         records = self._engine.statistics().large_collections
         for half in list(islice(self._entries, _SHED_MAX)):
             cached = self._entries[half]
@@ -344,7 +341,7 @@ class CollectionCache(WriteObserver):
             is_sparse = records.get(half, 0) > _SPARSE_RECORDS * len(cached.collection)
             if (is_surplus or is_unused) and not is_sparse:
                 wanted_bytes -= cached.collection.bytes_used()
-                self._forget(half + bytes(8))
+                self._forget(half)
                 if wanted_bytes <= 0:
                     return
             else:
@@ -363,11 +360,9 @@ class CollectionCache(WriteObserver):
     def current(self, key: HashedKey, kind: int, now_ms: int) -> CacheEntry | None:
         """Return a cached collection, checked against its key's record; None if absent or outdated."""
         cached = self.get(key.digest)
-        if cached is None:
+        if cached is None or cached.collection.kind != kind or cached.collection.key != key.name:
             return None
         collection = cached.collection
-        if collection.kind != kind or collection.key != key.name:
-            return None
         if collection.record is None and not self._read_record(key, collection):
             return None
         view = cached.view(key.bucket.flushed_at, now_ms)
@@ -452,7 +447,7 @@ class CollectionCache(WriteObserver):
             # The small first page is not worth a pause.
             if step is not LoadStep.MORE or count != _FIRST_KEYS:
                 if self._is_registered(load):
-                    self._outside_limit[load.digest[:8]] = load.collection
+                    self._loading[load.digest[:8]] = load.collection
                 yield load.collection, step
             count = _PAGE_KEYS
 
@@ -463,12 +458,11 @@ class CollectionCache(WriteObserver):
         read_bytes_max = max(_READ_BYTES_MIN, self._bytes_max)
         collection.use_disk(ElementReader(self._proxy, digest), _LONG_BYTES, spare_bytes_max, read_bytes_max)
         if self._index.get(digest) is not None:
-            self._forget(digest)
+            self._forget(digest[:8])
         # Register the collection before the first page, so that no write between pages is missed.
         self._index.add(digest, collection)
         # An engine ``in_doubt`` has lost a region of its log, which may have held any of the elements.
-        is_intact = not self._engine.in_doubt
-        return CollectionLoad(digest, collection, is_intact)
+        return CollectionLoad(digest, collection, is_intact=not self._engine.in_doubt)
 
     def _is_registered(self, load: CollectionLoad) -> bool:
         """Return False if a load's collection has been evicted or replaced, and so has missed writes."""
@@ -477,35 +471,35 @@ class CollectionCache(WriteObserver):
     def _abandon(self, load: CollectionLoad) -> None:
         """Evict an unfinished collection, but not another one that has replaced it."""
         if self._is_registered(load):
-            self._forget(load.digest)
+            self._forget(load.digest[:8])
 
     def _read_page(self, load: CollectionLoad, count: int) -> bool:
-        """Read some more elements; True if they were the last ones."""
+        """Read some more elements, without those that are only tombstones; True if they were the last."""
         collection = load.collection
-        taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
-            # No space is excluded, and records with only tombstones are skipped.
-            self._engine.scan_packed(load.after, load.last, count, _PAGE_BYTES, (), False)
+        page = self._engine.scan_packed(load.after, load.last, count, _PAGE_BYTES, dead=False)
+        collection.load(
+            page.taken, page.digests, page.names, page.name_lengths, page.values, page.value_lengths
         )
-        collection.load(taken, digests, names, name_lengths, values, value_lengths)
-        if unreadable:
+        if page.unreadable:
             load.is_intact = False
-            self.cold_reads.attempt(partial(self._report_unreadable, load.after, last), defers=False)
-        load.after = last
+            self.cold_reads.attempt(partial(self._report_unreadable, load.after, page.last), defers=False)
+        load.after = page.last
         if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
             raise LimitReached(
                 "the node has too little memory to index this collection: raise --memory-max, delete keys, "
                 "or read single elements"
             )
-        return last >= load.last
+        return page.last >= load.last
 
     def _finish_load(self, load: CollectionLoad) -> None:
         """Cache a collection whose last page has been read, unless it may lack elements."""
         if not self._is_registered(load):
             return
+        self._loading.pop(load.digest[:8], None)
         if not load.is_intact:
-            self._failed[load.digest[:8]] = None
+            self._failed[load.digest[:8]] = load.collection
             if len(self._failed) > _FAILED_MAX:
-                self._forget(next(iter(self._failed)) + bytes(8))
+                self._forget(next(iter(self._failed)))
             return
         load.collection.is_whole = True
         # Start at a random number, so that a peer's mark from before a restart matches no new entry.
@@ -530,7 +524,7 @@ class CollectionCache(WriteObserver):
         """Add an entry or mark it as used, and evict others if the cache is over its limit."""
         self._recount(cached)
         if cached.large_index_bytes:
-            self._outside_limit[digest[:8]] = cached.collection
+            self._large[digest[:8]] = cached.collection
             if cached.large_index_bytes > _HUGE_BYTES and cached.counted_bytes:
                 self._free_spare(cached)
         if cached.collection.holder is None:
@@ -555,7 +549,7 @@ class CollectionCache(WriteObserver):
             elif must_stay or oldest.collection.spare_bytes >= _SPARE_BYTES_MIN:
                 self._free_spare(oldest)
             else:
-                self._forget(half + bytes(8))
+                self._forget(half)
                 continue
             self._entries.move_to_end(half)
             # Only the caller's collection is left, and it stays although it exceeds the limit.
@@ -588,12 +582,12 @@ class CollectionCache(WriteObserver):
             self._on_unreadable(entry.digest)
         return None
 
-    def _forget(self, digest: bytes) -> None:
-        """Evict a collection. Only the first half of ``digest`` matters."""
-        cached = self._entries.pop(digest[:8], None)
+    def _forget(self, half: bytes) -> None:
+        """Evict a collection, in any state."""
+        cached = self._entries.pop(half, None)
         if cached is not None:
             self.bytes_used -= cached.counted_bytes
             cached.collection.holder = None
-        self._outside_limit.pop(digest[:8], None)
-        self._failed.pop(digest[:8], None)
-        self._index.discard(digest)
+        for collections in (self._loading, self._failed, self._large):
+            collections.pop(half, None)
+        self._index.discard(half + bytes(8))

@@ -18,9 +18,20 @@ The base class finds garbage in three ways. Starred methods are overridden here,
     tombstone sweep   _expire_step* > ``CollectionSweeper.step``
     full scan         _prune_page* > _can_skip*, _prune_entry* > _prune_set*, and then _write*
 
-``as_of_ms`` is the time as of which values count as expired. An expiry is *confirmed* once the key's record
-was read from the other replicas after it had passed. To ignore an unconfirmed one, the key is evaluated at an
-earlier time, or at time 0, when nothing had expired.
+An expiry is *confirmed* once the key's record was read from the other replicas after it had passed. To ignore
+an unconfirmed one, the key is evaluated at an earlier time, or at time 0, when nothing had expired.
+
+    as_of_ms         the time as of which values count as expired
+    confirmed_ms     the ``as_of_ms`` at the start of such a read, which confirms the expiries up to it
+    hiding_since_ms  the earliest deadline in a page of due keys, before which they hid no elements. Until
+                     those are removed, ``has_cleared`` holds back purge proofs for this and later times
+
+``Horizons`` has the timestamps below which garbage may be destroyed. Each is raised by the evidence shown:
+
+    by_age         ``--horizon-ms`` has passed. It does not advance during an outage, unless
+                   ``ignores_outages`` is set. Only ``without_purgeable``, which changes no record, sets that
+    tombstones     the same, or a purge proof
+    clock_entries  ``Store.horizon``, or a purge proof. It is for vector clock entries that have no value
 """
 
 from __future__ import annotations
@@ -58,7 +69,6 @@ _ASKED_MAX = 8192
 """The search for expired keys pauses while this many keys wait for the answers of other replicas."""
 _RETRY_MS = 5000
 """The delay before a retry, after the other replicas have failed to confirm a key's expiry."""
-_NO_RETRY = -1
 
 
 def _is_element(name: bytes) -> bool:
@@ -87,6 +97,25 @@ class _ParentKey(NamedTuple):
     confirmed_cleared_at: int
 
 
+class _PendingRetry:
+    """Tracks the retries of failed confirmations, whose keys wait in the deadline queue among all others.
+
+    It is pending from a failure until the keys of the latest failure have left that queue to be asked again.
+    """
+
+    def __init__(self) -> None:
+        self.due_ms: int | None = None
+
+    @property
+    def is_pending(self) -> bool:
+        return self.due_ms is not None
+
+    def end_if_retried(self, as_of_ms: int, first_deadline_ms: int) -> None:
+        """End it once it is due, and no key is queued for that time. An empty queue has the deadline -1."""
+        if self.due_ms is not None and self.due_ms <= as_of_ms and not 0 <= first_deadline_ms <= self.due_ms:
+            self.due_ms = None
+
+
 class CollectionCollector(Collector):
     """The garbage collector of a node with collections. Without a ``confirmer`` it is the only replica."""
 
@@ -102,17 +131,19 @@ class CollectionCollector(Collector):
     ) -> None:
         super().__init__(store, store.clock, horizon_ms, collect_strong)
         self._reviver, self._confirmer = reviver, confirmer
+        # The base class has `_to_leaders`, which passes the garbage of strongly consistent buckets to their
+        # leaders, and `_tombstones`, the tombstone sweep, which is replaced here.
         self._hidden = HiddenElements(store, self._to_leaders, reviver, skew_ms)
         self._tombstones: CollectionSweeper = CollectionSweeper(store, self._hidden, self._to_leaders)
         # The last result of `_parent_of`.
         self._parent = _ParentKey(name=b"", as_of_ms=0, cleared_at=0, is_gone=False, confirmed_cleared_at=0)
         # The digests of the keys that the full scan leaves to ``expire``.
         self._left_to_expiry: dict[bytes, None] = {}
-        # The keys that await confirmation, each with the time since which it may have been hiding elements.
+        # The keys that await confirmation, each with its `hiding_since_ms`.
         self._asked: dict[bytes, int] = {}
-        # When the latest retry of a confirmation is due. A retry is needed if the key's replicas were
-        # unreachable, or if the read has failed. The first time covers both kinds, and the second only one.
-        self._any_retry_due_ms = self._failed_read_retry_due_ms = _NO_RETRY
+        # The two causes of a retry: too few replicas were up to begin the read, or the read has failed.
+        self._unreachable = _PendingRetry()
+        self._read_failed = _PendingRetry()
 
     @property
     def collected(self) -> int:
@@ -123,16 +154,14 @@ class CollectionCollector(Collector):
 
         A key that awaits a confirmation or its retry still has its elements, so it counts as not cleared.
         """
-        if self._store.census is None:
-            retry_due_ms = self._any_retry_due_ms
-        else:
-            # A member is absent, and the purge proof is partial. A key whose replicas are unreachable cannot
-            # become a tombstone, so it need not block the proof.
-            retry_due_ms = self._failed_read_retry_due_ms
-        is_waiting = retry_due_ms != _NO_RETRY or any(time_ms <= since_ms for time_ms in self._asked.values())
+        # With a census, a member is absent and the purge proof is partial. A key whose replicas are
+        # unreachable cannot become a tombstone, so it need not block that proof.
+        is_full_proof = self._store.census is None
+        awaits_retry = self._read_failed.is_pending or (is_full_proof and self._unreachable.is_pending)
+        awaits_answers = any(hiding_since_ms <= since_ms for hiding_since_ms in self._asked.values())
         return (
             super().has_cleared(since_ms)
-            and not is_waiting
+            and not (awaits_retry or awaits_answers)
             and self._hidden.has_finished_keys_ended_by(since_ms)
         )
 
@@ -143,38 +172,31 @@ class CollectionCollector(Collector):
         has_worked = self._hidden.step(as_of_ms) | self._reviver.step()
         if len(self._hidden) < _EXPIRED_MAX and len(self._asked) < _ASKED_MAX:
             has_worked |= self._expire_page(as_of_ms)
-            if self._has_run_retries(self._any_retry_due_ms, as_of_ms):
-                self._any_retry_due_ms = _NO_RETRY
-            if self._has_run_retries(self._failed_read_retry_due_ms, as_of_ms):
-                self._failed_read_retry_due_ms = _NO_RETRY
+            for retry in (self._unreachable, self._read_failed):
+                retry.end_if_retried(as_of_ms, self._store.deadlines.first)
         if len(self._hidden) < _DELETED_MAX:
             has_worked |= self._tombstones.step(as_of_ms)
         return has_worked
 
-    def _has_run_retries(self, due_ms: int, as_of_ms: int) -> bool:
-        """Return True once ``due_ms`` has come, and the deadline queue has no key that is due by then."""
-        is_queued = 0 <= self._store.deadlines.first <= due_ms
-        return due_ms <= as_of_ms and not is_queued
-
     def _expire_keys(
-        self, digests: bytes, first_ms: int, as_of_ms: int, *, is_confirmed: bool = False
+        self, digests: bytes, hiding_since_ms: int, as_of_ms: int, *, is_confirmed: bool = False
     ) -> None:
         """Expire keys and queue their hidden elements, but hold back keys that need a confirmation."""
         ready, unconfirmed = [], []
-        with self._read_due(digests, first_ms) as records:
+        with self._read_due(digests, hiding_since_ms) as records:
             for entry, bucket in records:
                 if not entry.space & ELEMENTS and _may_hide_elements(entry.value or b""):
                     if not is_confirmed and self._needs_confirmation(entry, bucket, as_of_ms):
                         unconfirmed.append(entry)
                         continue
                     if is_confirmed or not self._has_replicas(bucket):
-                        self._hidden.add(entry, bucket, first_ms, confirmed_ms=as_of_ms)
+                        self._hidden.add(entry, bucket, hiding_since_ms, confirmed_ms=as_of_ms)
                     else:
                         # Without a confirmation, only what a delete or overwrite hides is removed.
-                        self._hidden.add(entry, bucket, first_ms)
+                        self._hidden.add(entry, bucket, hiding_since_ms)
                 ready.append((entry, bucket))
             self._expire_records(ready, as_of_ms)
-        self._ask(unconfirmed, first_ms, as_of_ms)
+        self._ask(unconfirmed, hiding_since_ms, as_of_ms)
 
     def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, as_of_ms: int) -> bytes | None:
         """Return the tombstone for an expired key or hash field; None if it needs full pruning."""
@@ -194,38 +216,43 @@ class CollectionCollector(Collector):
         """Return True if other replicas may know a later expiry. A leader needs no confirmation."""
         return self._confirmer is not None and self._confirmer.is_needed and not bucket.is_strong
 
-    def _ask(self, keys: Sequence[Entry], since_ms: int, as_of_ms: int) -> None:
+    def _ask(self, keys: Sequence[Entry], hiding_since_ms: int, as_of_ms: int) -> None:
         """Have the other replicas confirm some expired keys."""
         # A read in flight confirms only the expiries before its start, so look at its keys again later.
         self._schedule([key.digest for key in keys if key.digest in self._asked], as_of_ms + GRACE_MS)
         keys = [key for key in keys if key.digest not in self._asked]
         if keys and self._confirmer is not None:
-            self._asked.update({key.digest: since_ms for key in keys})
-            unreachable = self._confirmer.confirm(keys, partial(self._on_answers, since_ms, as_of_ms))
+            self._asked.update({key.digest: hiding_since_ms for key in keys})
+            unreachable = self._confirmer.confirm(keys, partial(self._on_answers, hiding_since_ms, as_of_ms))
             if unreachable:
-                self._ask_later(unreachable)
+                self._ask_later(unreachable, self._unreachable)
 
-    def _ask_later(self, digests: list[bytes]) -> None:
+    def _ask_later(self, digests: list[bytes], retry: _PendingRetry) -> None:
         """Schedule another confirmation of expired keys whose replicas could not be read."""
         for digest in digests:
             del self._asked[digest]
-        self._any_retry_due_ms = self._clock.wall_ms() + _RETRY_MS
-        self._schedule(digests, self._any_retry_due_ms)
+        retry.due_ms = self._clock.wall_ms() + _RETRY_MS
+        self._schedule(digests, retry.due_ms)
 
     def _on_answers(
-        self, since_ms: int, asked_ms: int, confirmed_digests: list[bytes], failed_digests: list[bytes]
+        self,
+        hiding_since_ms: int,
+        confirmed_ms: int,
+        confirmed_digests: list[bytes],
+        failed_digests: list[bytes],
     ) -> None:
         """Expire the keys whose quorum read has succeeded, and retry the others later."""
         for digest in confirmed_digests:
             del self._asked[digest]
         if failed_digests:
-            self._ask_later(failed_digests)
-            self._failed_read_retry_due_ms = self._any_retry_due_ms
+            self._ask_later(failed_digests, self._read_failed)
         if confirmed_digests:
-            # Expire the keys as of ``asked_ms``, because the read may have missed an EXPIRE after that. After
+            # Expire the keys as of ``confirmed_ms``, because the read may have missed a later EXPIRE. After
             # an error the keys' deadlines are scheduled again, so they are retried.
             with suppress(StorageError):
-                self._expire_keys(b"".join(confirmed_digests), since_ms, asked_ms, is_confirmed=True)
+                self._expire_keys(
+                    b"".join(confirmed_digests), hiding_since_ms, confirmed_ms, is_confirmed=True
+                )
 
     # The full scan.
 
@@ -252,8 +279,9 @@ class CollectionCollector(Collector):
         parent = self._parent_of(key_name_of(entry.name), bucket, as_of_ms)
         timestamp = versions.timestamp_max(stored)
         is_hidden = parent.is_gone or timestamp <= parent.cleared_at
-        # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. The scan
-        # must not remove it, so the key is queued for its confirmation or revival.
+        # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. Queue the
+        # key for its confirmation or revival. Even if the element is not skipped, it survives this scan,
+        # because ``_prune_element`` applies only the confirmed clear timestamp.
         if is_hidden and timestamp > parent.confirmed_cleared_at and not versions.is_dead(stored):
             self._left_to_expiry[digest_of_name(bucket, parent.name)] = None
         return versions.is_lasting_value(stored, parent.confirmed_cleared_at)
@@ -286,6 +314,8 @@ class CollectionCollector(Collector):
             horizons = self._horizons(values, as_of_ms, ignores_outages)
             is_old = versions.timestamp_max(pruned) < horizons.tombstones
             if is_old and typed.look(pruned, bucket.flushed_at, as_of_ms).kind:
+                # A live collection needs no guard below. ``prune_key`` keeps the values that define its
+                # clear timestamp, and the record is removed only if it has no elements.
                 return b"" if self._is_idle_and_empty(bucket, name, pruned, horizons) else pruned
         if pruned == stored or not _may_hide_elements(stored):
             return pruned
@@ -328,7 +358,11 @@ class CollectionCollector(Collector):
         return is_idle and not self._store.may_have_elements(bucket, name)
 
     def _is_only_replica(self, horizons: Horizons) -> bool:
-        """Return True on a node that holds its keys alone, which sets ``Store.horizon`` to the far future."""
+        """Return True on a node that holds its keys alone, which sets ``Store.horizon`` to the far future.
+
+        This is the evidence by which the core drops clock entries at once (``node/purging``).
+        ``_has_replicas`` only says whether there is someone to ask, and is no evidence for purging.
+        """
         return horizons.clock_entries > timestamp_at(self._clock.wall_ms() + self._horizon_ms)
 
     def _parent_of(self, key: bytes, bucket: Bucket, as_of_ms: int) -> _ParentKey:

@@ -1,7 +1,7 @@
 """Confirms a collection's expiry with the other primaries, for ``features/collections/collector.py``.
 
-This replica may have missed an EXPIRE that extended the TTL, for example while it was stopped. Reads can hide
-the elements immediately, because the later expiry makes them visible again. Their removal cannot be undone.
+This replica may have missed an EXPIRE that extended the TTL, for example while it was stopped. Hiding the
+elements is reversible, so reads need no confirmation. Removing them is not.
 """
 
 from __future__ import annotations

@@ -10,10 +10,19 @@ An element may be newer than the clear timestamp, if its writer had not seen the
 
 A delete is final, but an expiry is not, because this replica may have missed an EXPIRE that extended the TTL.
 So an expiry counts only if it had passed when other replicas *confirmed* the key's record, by a quorum read:
+A collector replaces an expired value by a tombstone only after that. ``_time_to_judge`` and ``_may_revive``
+implement this table, in which an expiry is confirmed if it is at or before the key's ``confirmed_ms``:
 
-* Elements are removed only for a confirmed expiry. That is one before ``confirmed_ms``, or one whose value
-  has already been replaced by a tombstone, which a collector writes only after a confirmation.
-* A key is revived only for an expiry before ``confirmed_ms``. Its tombstone is not enough.
+    the key's record                  is read as of   elements are removed up to   a newer one revives it
+    live, or overwritten              now             its clear timestamp          no
+    deleted                           now             its clear timestamp          yes
+    expired value, unconfirmed        confirmed_ms    an earlier clear timestamp   no
+    expired value, confirmed          confirmed_ms    ``_removal_bound``           yes
+    expiry's tombstone, unconfirmed   now             its clear timestamp          no
+    expiry's tombstone, confirmed     now             ``_removal_bound``           yes
+
+``is_key_expired`` holds in the last four rows, and ``is_expiry_unconfirmed`` in the two with an expired
+value. A strongly consistent bucket is read as of now, and never revived, because its leader decides.
 """
 
 from __future__ import annotations
@@ -45,6 +54,8 @@ _STEP_ELEMENTS: Final = 1536
 _REMEMBERED_MAX: Final = 4096
 _LONG_LIVED_MS: Final = 3_600_000
 """A collection whose head is this old counts as long-lived."""
+_UNCONFIRMED: Final = 0
+"""The ``confirmed_ms`` of a key whose replicas were not asked. As of time 0, no value has expired."""
 _COUNTED_BUCKETS: Final = 16_000
 """With more buckets, the engine's counts are incomplete. It counts 65,534 spaces, up to four a bucket."""
 
@@ -73,8 +84,7 @@ def _may_revive(stored: bytes, bucket: Bucket, at_ms: int, confirmed_ms: int) ->
         return False
     if not is_key_expired(stored, bucket.flushed_at, at_ms):
         return True
-    # Without a confirmation, use the time -1, which is before any expiry.
-    return is_key_expired(stored, bucket.flushed_at, confirmed_ms or -1)
+    return confirmed_ms != _UNCONFIRMED and is_key_expired(stored, bucket.flushed_at, confirmed_ms)
 
 
 @dataclass(slots=True)
@@ -87,7 +97,7 @@ class _ClearedKey:
         after: The digest of the last element that was read; empty before the first page.
         cleared_at: The key's clear timestamp when the first page was read.
         again_ms: If the key was queued again after the first page, the ``since_ms`` of a second pass.
-        confirmed_ms: When the other replicas confirmed the key's record; 0 if they were not asked.
+        confirmed_ms: When the other replicas confirmed the key's record, or ``_UNCONFIRMED``.
     """
 
     name: bytes
@@ -95,7 +105,7 @@ class _ClearedKey:
     after: bytes = b""
     cleared_at: int = 0
     again_ms: int | None = None
-    confirmed_ms: int = 0
+    confirmed_ms: int = _UNCONFIRMED
 
 
 class HiddenElements:
@@ -123,7 +133,7 @@ class HiddenElements:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
+    def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = _UNCONFIRMED) -> None:
         """Queue a key for the removal of its hidden elements. ``_ClearedKey`` explains the times."""
         if not _bucket_may_have_elements(self._store, bucket):
             # There is nothing to remove, but the collection cache may still hold the empty collection.
@@ -167,6 +177,8 @@ class HiddenElements:
             if elements_left <= 0 or bytes_left <= 0:
                 break
             bucket = self._store.buckets.of_record(queued.name)
+            # An unreadable key (None) gives no clear timestamp, so it leaves the queue and nothing is
+            # removed. After its repair, the tombstone sweep or the full scan finds its elements again.
             stored = key_set or b""
             at_ms = _time_to_judge(stored, bucket, now_ms, queued.confirmed_ms)
             cleared_at = self._cleared_at_of(digest, stored, bucket, at_ms)
@@ -192,9 +204,8 @@ class HiddenElements:
             remove_up_to = cleared_at
             if not bucket.is_strong and _may_revive(stored, bucket, at_ms, queued.confirmed_ms):
                 bound = self._removal_bound(stored, bucket, cleared_at, at_ms)
-                kind = newer_kind(page, queued.name, bound, at_ms)
-                if kind:
-                    # The collection lives on, so the elements between the two timestamps stay in it.
+                if kind := newer_kind(page, queued.name, bound, at_ms):
+                    # The collection lives on, so only the elements that its new head hides are removed.
                     self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
                 else:
                     remove_up_to = bound
@@ -216,10 +227,15 @@ class HiddenElements:
         return bool(reached)
 
     def _removal_bound(self, stored: bytes, bucket: Bucket, cleared_at: int, at_ms: int) -> int:
-        """Return the timestamp up to which an ended key's elements are removed. Newer ones revive the key.
+        """Return the timestamp above which an element revives an ended key.
 
-        After an expiry this is *above* the clear timestamp, by the clock skew. A node with a fast clock may
-        have written an element before the expiry, but with a timestamp after it.
+        A page without such an element is removed up to this bound. After an expiry it is *above* the clear
+        timestamp, by the clock skew. A node with a fast clock may have written an element before the expiry,
+        but with a timestamp after it.
+
+        Each page is judged alone, so a later page may revive the key after earlier ones have lost their
+        elements between the two timestamps. The clocks cannot tell whether those preceded the expiry, so
+        both removing and keeping them is allowed.
         """
         return cleared_at + self._skew if is_key_expired(stored, bucket.flushed_at, at_ms) else cleared_at
 
@@ -256,6 +272,13 @@ class CollectionSweeper(TombstoneSweeper):
 
     It also remembers when a long-lived collection was last used, which its purged tombstones no longer show.
     ``collector.py`` keeps the head of an empty collection while it is in use.
+
+    The base class (``node/garbage_collection/sweeping.py``) calls ``_begin`` when a sweep may be due, and
+    ``_purgeable`` with the dead records of each page. It offers these methods to this class:
+
+        _is_requested                a purge proof is waiting for this sweep
+        _examine_keys_with_elements  in these buckets, also pass young dead keys that have elements
+        _unswept_since_ms            the earliest time at which a key that no sweep has checked can have died
     """
 
     def __init__(self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders) -> None:

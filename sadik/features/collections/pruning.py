@@ -17,22 +17,26 @@ A reader (``kernels/reference/typed.py``) applies these rules to an element:
 
 1. All values up to the *clear timestamp* (``cleared_at``) of the element's key are hidden.
 2. The newest string wins, even over a concurrent tombstone (add-wins). A head or dead head competes under the
-   timestamp of its string, and is ignored if the set has a tombstone above its *reach*, a timestamp in it.
+   timestamp of its string, and is ignored if the set has a tombstone above its *reach*.
 3. Once the winner's expiry has passed, it becomes the field's own clear timestamp, which hides older values.
 4. A total counts if its series began after that, and after the newest string or tombstone.
 
-``typed.glance`` applies them as of a given time. Time 0 shows the state in which nothing has expired yet.
+HEXPIRE sets the reach to the newest tombstone that the string may already have survived
+(``node/data/field_heads.py``). Suppose that HSET at 10 has survived a concurrent HDEL at 12. A head then has
+the reach 12, so that tombstone does not disable it, but an HDEL at 15 that is concurrent with HEXPIRE does.
+
+``typed.glance`` applies the rules as of a given time. Time 0 shows the state in which nothing has expired.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
-from sadik.node.data.field_heads import metadata_of
+from sadik.node.data.field_heads import dead_metadata_of
 from sadik.node.data.items import cleared_at_of
 from sadik.node.data.pruning import live_totals
 
@@ -47,6 +51,29 @@ second 30 does not cover that total.
 This actor writes no value, so its entry supersedes nothing. Its id only has to be the same on all nodes, and
 differ from the other actors of an element. ``docs/inside/segment-format.md`` lists the reserved ids.
 """
+_UNLIMITED_REACH: Final = (1 << 64) - 1
+
+
+class _Field(NamedTuple):
+    """A hash field as a reader sees it.
+
+    Attributes:
+        expires_at_ms: The expiry of what it shows; -1 for none.
+        cleared_at: The field's own clear timestamp (rule 3), which is at least that of its key.
+        has_string, has_total: A string is visible; some total counts (rule 4).
+    """
+
+    expires_at_ms: int
+    cleared_at: int
+    has_string: bool
+    has_total: bool
+
+
+def _read_field(stored: bytes, key_cleared_at: int, now_ms: int) -> _Field:
+    _, expires_at_ms, cleared_at, _, _, string_end, has_total = typed.glance(
+        stored, key_cleared_at, now_ms, element=True
+    )
+    return _Field(expires_at_ms, cleared_at, has_string=string_end > 0, has_total=has_total)
 
 
 def is_key_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
@@ -109,8 +136,7 @@ def prune_element(
 def is_field_expired(stored: bytes, now_ms: int) -> bool:
     """Return True if a hash field has expired, and no dead head has replaced its value yet."""
     # Read the expiry at time 0, before it hides the value.
-    _, expires_at_ms, _, _, _, _, _ = typed.glance(stored, visible_after=0, now_ms=0, element=True)
-    return 0 <= expires_at_ms <= now_ms
+    return 0 <= _read_field(stored, key_cleared_at=0, now_ms=0).expires_at_ms <= now_ms
 
 
 def is_timed(values: Sequence[versions.Value]) -> bool:
@@ -141,6 +167,16 @@ def prune_field(
 
     This copy may have missed a later HEXPIRE or HPERSIST, whose head must still win in a merge.
 
+        the field shows              tombstones  strings and heads                   totals
+        a string                     stay        stay                                stay
+        a counter with an expiry     stay        stay                                stay
+        a counter without an expiry  stay        become dead heads, if they have an  stay unless hidden
+                                                 expiry
+        nothing: expired or deleted  stay        become dead heads                   stay unless hidden
+
+    The third row is a counter after HPERSIST, or one that HINCRBY has begun after the expiry. In the last
+    row, the whole record is purged once all its vector clock entries are below ``tombstone_horizon``.
+
     Args:
         cleared_at: The clear timestamp of the hash's key.
     """
@@ -151,24 +187,19 @@ def prune_field(
     # tombstone is needed to hide it. This shortcut is taken only for a field with a single writer.
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""
-    _, expires_at_ms, field_cleared_at, _, _, value_end, has_total = typed.glance(
-        stored, cleared_at, now_ms, element=True
-    )
-    has_value = value_end > 0
-    if has_value or (has_total and expires_at_ms >= 0):
+    field = _read_field(stored, cleared_at, now_ms)
+    if field.has_string or (field.has_total and field.expires_at_ms >= 0):
         # The field has not expired, so only old vector clock entries are garbage.
         return versions.forget(stored, entry_horizon)
-    # The field shows no value, because it has expired or was deleted. If ``has_total``, it is a counter
-    # without an expiry, such as one that HINCRBY has begun after the expiry.
     clock, kept = dict(entries), []
     for value in values:
         if value.kind != typed.TOTAL:
             # Tombstones stay as they are. So does a value without an expiry beside a live counter, such as
             # the head that HPERSIST has written. Any other value has expired, or has lost to a newer one.
-            is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
-            has_expired = 0 <= timestamp_at(value.expires_at_ms) <= field_cleared_at
+            is_kept = value.flags & versions.TOMBSTONE or (field.has_total and value.expires_at_ms < 0)
+            has_expired = value.expires_at_ms >= 0 and timestamp_at(value.expires_at_ms) <= field.cleared_at
             kept.append(value if is_kept else _dead_head(value, has_expired=has_expired))
-        elif series_start(value) > field_cleared_at:
+        elif series_start(value) > field.cleared_at:
             kept.append(value)
         else:
             # The total is hidden. Its entry goes too, or a merge would treat the total as deleted. Suppose
@@ -176,9 +207,9 @@ def prune_field(
             # does not repeat the 5, so the total must come back from there. This resurrects nothing: without
             # such a head, the dead head hides a returning total again, and the entry covers no other series.
             clock.pop(value.actor, None)
-            clock[_EXPIRY_ACTOR] = max(field_cleared_at, clock.get(_EXPIRY_ACTOR, 0))
-    # Only tombstones are left, and they are old enough to be purged.
-    if not has_total and max(clock.values()) < tombstone_horizon:
+            clock[_EXPIRY_ACTOR] = max(field.cleared_at, clock.get(_EXPIRY_ACTOR, 0))
+    # A field that shows nothing is purged once it is old enough.
+    if not field.has_total and max(clock.values()) < tombstone_horizon:
         return b""
     return versions.encode(sorted(clock.items()), kept)
 
@@ -195,5 +226,5 @@ def _dead_head(value: versions.Value, *, has_expired: bool) -> versions.Value:
     # A head keeps its own reach (rule 2). A string survives every concurrent HDEL, so it gets the greatest
     # one. Otherwise such an HDEL would disable the dead head, and an older concurrent value that had lost to
     # the expired one would be shown again.
-    metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
+    metadata = dead_metadata_of(value, reach_of_string=_UNLIMITED_REACH, expired_at_ms=expiry)
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

@@ -37,11 +37,11 @@ from sadik.errors import (
     InternalError,
     InvalidRequest,
     ProtocolError,
-    QuorumMissed,
     SadikError,
 )
 from sadik.features.collections.collection_cache import CollectionCache, LoadStep
 from sadik.features.collections.comparison import CollectionComparer, is_element
+from sadik.features.collections.read_quorum import ReadQuorum, wait_for_quorum
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, ReadOutcome
 from sadik.features.collections.replica_clocks import ReplicaClocks
 from sadik.ids import NodeId
@@ -55,7 +55,6 @@ from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, 
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
-from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.repair.hints.store import HintStore
 from sadik.storage.cold_reads import ColdRead
@@ -124,6 +123,10 @@ class LocalCopy(NamedTuple):
         is_replica: This node should hold the key.
         extra_sets: By digest, the name and version set of elements that the engine may lack. These are its
             hints, and the answers of other nodes that it has not stored.
+
+    On a replica, ``visible`` is the cache's own index, so writes and other reads change it across each
+    ``await``. That only makes it newer. If it is evicted, it misses later writes, but is still a valid result
+    of this read, which began before them. Its sequence numbers are valid only while it is cached.
     """
 
     visible: kernel.CollectionIndex
@@ -152,7 +155,7 @@ class CollectionReader(Feature):
         self._cache, self.replicas = cache, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._comparison_slots = asyncio.Semaphore(_CONCURRENT_MAX)
-        # MEMBERS refers to the members of a collection. Each call passes its own timeout.
+        # MEMBERS refers to the members of a collection. Each call overrides the timeout given here.
         self._endpoint = Endpoint(
             peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
         )
@@ -175,8 +178,11 @@ class CollectionReader(Feature):
     ) -> set[bytes]:
         """Read some collections from R replicas. For most, one ``DeltaRequest`` is enough.
 
+        ``done`` is called once for each reference, perhaps before this returns.
+
         Returns:
-            The digests of the keys that get such a request, which compares the key's record, too.
+            The digests of the keys that get such a request. It compares the key's record, too, so the caller
+            need not read that.
         """
         for _, kind, _ in wanted:
             if kind == CLOCKS:
@@ -247,7 +253,10 @@ class CollectionReader(Feature):
         done(reference, result)
 
     async def _local_copy(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> LocalCopy:
-        """Return this node's elements of a collection: its replica, if it is one, merged with its hints."""
+        """Return this node's elements of a collection: its replica, if it is one, merged with its hints.
+
+        A replica also stores the hinted elements.
+        """
         view = self._batches.view
         targets = view.targets(hashed_key.bucket.properties.n, hashed_key.bucket.name)
         is_replica = view.me in targets.primaries[view.partition_of(hashed_key.digest)]
@@ -316,84 +325,18 @@ class CollectionReader(Feature):
         self, hashed_key: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
     ) -> LocalCopy | ReadOutcome:
         """Read a collection from R replicas. Returns this node's merged copy, or ``CLEARED_LATER``."""
-        view, properties = self._batches.view, hashed_key.bucket.properties
-        targets = view.targets(properties.n, hashed_key.bucket.name)
-        partition = view.partition_of(hashed_key.digest)
-        local_quorums = self._batches.routes.local_quorums(hashed_key.bucket)
+        quorum = ReadQuorum(self._batches.routes, hashed_key, quorum_sizes)
         local = await self._local_copy(hashed_key, kind, cleared_at)
-        # The voters are the live nodes whose responses count, including fallbacks.
-        need, voters = site_quorums.read_quorum(targets, partition, quorum_sizes.r, local_quorums)
-        has_own_vote = view.me in voters and local.visible.is_whole
-        received = 1 if has_own_vote else 0
-        # The quorum must include a primary if one is up (``kernels/reference/quorum_rule.py``).
-        live_primaries = selection.live_primaries_of(targets, partition)
-        if live_primaries and view.me not in live_primaries:
-            need = max(need, received + 1)
-            if set(voters).isdisjoint(live_primaries):
-                voters = [*voters, live_primaries[0]]
-        if received >= need:
+        quorum.count_own(local.visible.is_whole)
+        if quorum.is_met:
             return local
         # Each call of an exchange gets this whole timeout, so a long repair may outlast the deadline.
         timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
-        primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
         asked = {}
-        for node in [view.nodes[number] for number in voters if number != view.me]:
-            comparison = self._compare_with(node, hashed_key, local, timeout_ms, is_primary=node in primaries)
+        for node in quorum.to_ask:
+            comparison = self._compare_with(node, hashed_key, local, timeout_ms, node in quorum.primaries)
             asked[asyncio.ensure_future(comparison)] = node
-        has_primary_vote = has_own_vote and view.me in live_primaries
-        lacks_primary = bool(live_primaries) and not has_primary_vote
-        if await self._wait_for_quorum(asked, primaries, need, received, lacks_primary):
-            return local
-        return ReadOutcome.CLEARED_LATER
-
-    async def _wait_for_quorum(
-        self,
-        asked: dict[asyncio.Task[bool], NodeId],
-        primaries: set[NodeId],
-        need: int,
-        received: int,
-        lacks_primary: bool,
-    ) -> bool:
-        """Wait until enough replicas are compared; False if one has a later clear timestamp.
-
-        A fallback counts only after all live primaries, because it has no elements from before the outage.
-
-        Args:
-            received: The responses that count already, which is 1 if this node's own copy does.
-            lacks_primary: No response counts until a primary has given one.
-        Raises:
-            QuorumMissed: Fewer than ``need`` responses count.
-        """
-        reasons: list[tuple[str, str]] = []
-        try:
-            while asked and received < need:
-                awaited = [task for task, node in asked.items() if node in primaries] or list(asked)
-                answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-                for task in answered:
-                    node = asked.pop(task)
-                    error = task.exception()
-                    if error is None:
-                        if not task.result():
-                            return False
-                        if node in primaries:
-                            lacks_primary = False
-                        if not lacks_primary:
-                            received += 1
-                    elif isinstance(error, SadikError):
-                        reasons.append((node, str(error)))
-                    else:
-                        raise error
-        finally:
-            for task in asked:
-                task.cancel()
-        if received < need:
-            raise QuorumMissed(
-                f"{received} of {need} replicas answered; nothing was read",
-                required=need,
-                received=received,
-                reasons=tuple(reasons),
-            )
-        return True
+        return local if await wait_for_quorum(quorum, asked) else ReadOutcome.CLEARED_LATER
 
     # The comparison with one replica.
 

@@ -2,7 +2,8 @@
 
 A delete hides the elements below its timestamp. A node with a fast clock may have written an element that
 this node lacks. But one of R replicas has stored that element, and a replica's hybrid clock is above
-everything that it has stored. ``quorum_reads.py`` calls this module.
+everything that it has stored, except for timestamps from a clock that is too far ahead. ``quorum_reads.py``
+calls this module.
 """
 
 from __future__ import annotations

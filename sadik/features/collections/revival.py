@@ -7,6 +7,7 @@ delete and the element writes a new head immediately, and sends it to the other 
 
 Several replicas may do so at once. That is safe, because the head depends only on the delete's *clear
 timestamp* (``cleared_at``, up to which elements are hidden) and the collection's kind (``with_new_head``).
+Only its expiry may differ, while a change of the bucket's ``ttl_ms`` has not reached all nodes.
 
 There are three searches for such elements. ``on_ended`` runs when a delete arrives, and ``on_bucket`` when a
 flush does. ``hidden_elements.py`` reads all elements of a deleted key later, and finds what ``on_ended`` has

@@ -216,7 +216,7 @@ class CallService:
         peers.serve_later(Kind.CALLS, self._serve_calls)
 
     def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
-        """Run the commands of a CALLS message. Raises ``Misrouted`` if the sender has another layout."""
+        """Run the commands of a CALLS message. Raises ``Misrouted`` if the sender has a newer layout."""
         request = decoded(payload, CallsRequest)
         self._batches.check_layout(peer, request.layout)
         sent = SentFingerprints(peer, request.tag, request.fingerprints) if request.fingerprints else None

@@ -8,7 +8,7 @@ writes. ``quorum.py`` implements them for eventually consistent buckets, and
 A *run* is one attempt to execute some commands in a ``Transaction``. A command's *need* is one of the
 constants below, and says on which node the command must run.
 
-Three methods tell callers which keys belong together. Each returns an opaque value, which is equal for those:
+Three methods tell callers which keys belong together. Each returns an opaque value that such keys share:
 
     method            eventually consistent    strongly consistent    keys whose values differ
     ----------------  -----------------------  ---------------------  ----------------------------------
@@ -45,7 +45,7 @@ REPLICA: Final = 2
 LIST_READER: Final = 3
 """The command may read a list. It runs at the list's coordinator, which has the latest pushes and pops.
 
-If R is 1, or the coordinator may be in another site, it counts as ``REPLICA``.
+It counts as ``REPLICA`` if R is 1, with ``updates=anywhere``, or if the coordinator may be in another site.
 """
 COORDINATOR: Final = 4
 """The command is an update: its write depends on the old value.

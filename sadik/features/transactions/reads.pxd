@@ -14,6 +14,9 @@ from sadik.features.transactions.write_timestamps cimport WriteTimestamps
 cdef Py_ssize_t _NAME_BYTES_MAX
 
 
+cdef CollectionIndex _make_private(UsedElements elements, CollectionIndex shared)
+
+
 cdef class TransactionReads(WriteTimestamps):
     cdef public object on_key, loaded
     cdef public RemoteCopies copies
@@ -50,9 +53,10 @@ cdef class TransactionReads(WriteTimestamps):
     @cython.locals(record=Record, elements=UsedElements, collection=CollectionIndex, kind=int, is_applied=bint)
     cdef CollectionIndex _visible_collection(self, Record key_record)
     @cython.locals(
-        collection=CollectionIndex, first_kind=int, cleared_at=uint64_t, is_confirmed=bint, is_whole=bint
+        collection=CollectionIndex, initial_kind=int, cleared_at=uint64_t, is_confirmed=bint
     )
     cdef CollectionIndex _stored_collection(self, Record key_record, UsedElements elements, int kind)
+    cdef _list_collection(self, Record key_record, int kind, uint64_t cleared_at, CollectionIndex collection)
     @cython.locals(cached=CacheEntry)
     cdef CollectionIndex _local_collection(
         self, Record key_record, int kind, uint64_t cleared_at, CollectionIndex copy

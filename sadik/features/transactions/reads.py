@@ -23,7 +23,12 @@ elements up to that timestamp. ``key_record.collection`` is a ``UsedElements``, 
     set      False      False     It is private: a copy of the stored one, or empty if there was none.
     set      False      True      It is private, and began empty because the transaction has ended the key.
 
-``visible`` together with ``unapplied`` always has all of the transaction's changes of elements.
+Unless it is None, ``visible`` with ``unapplied`` has all of the transaction's changes of elements. The other
+fields survive a reset of ``visible``. ``is_confirmed_or_listed``, ``seen`` and ``reported_exists`` describe
+the stored collection, which the transaction does not change, and ``live_element`` is checked at each use.
+
+``kind_of(record)`` and ``record._exists()`` equal the properties ``kind`` and ``exists``, but compile to
+direct calls.
 
 This module is compiled (``reads.pxd``).
 """
@@ -56,9 +61,17 @@ _REMOVED_SINGLY_MAX: Final = 65_536
 _COMPARED_MAX: Final = 1024
 """A larger collection is not compared before its delete, because the other replicas would have to load it."""
 _NAME_BYTES_MAX: Final = NAME_BYTES_MAX
+"""A copy that the compiled module holds as a C integer."""
 _LONG_NAME: Final = (
     f"a bucket's name, a key and an element must be at most {NAME_BYTES_MAX - 4} bytes together"
 )
+
+
+def _make_private(elements: UsedElements, shared: kernel.CollectionIndex) -> kernel.CollectionIndex:
+    """Continue with a copy of a shared collection, which has all its elements, and return it."""
+    elements.visible = shared.above(0)
+    elements.is_shared = False
+    return elements.visible
 
 
 class TransactionReads(WriteTimestamps):
@@ -81,7 +94,12 @@ class TransactionReads(WriteTimestamps):
     def _init_reads(
         self, cache: CollectionCache, copies: RemoteCopies, prepare: Callable[[Any, Record], None] | None
     ) -> None:
-        """Initialize this part, after ``_init_timestamps``. ``prepare`` gets the transaction and a record."""
+        """Initialize this part, after ``_init_timestamps``.
+
+        Args:
+            prepare: Gets the transaction and each newly opened record. It may set ``is_foreign`` and
+                ``dot_source``, replace the initial version set (``begin_with``), or raise ``Misrouted``.
+        """
         self.cache = cache
         self.copies = copies
         self.read_bytes_max = self.store.read_bytes_max
@@ -159,8 +177,7 @@ class TransactionReads(WriteTimestamps):
             # the element in a shared collection, so continue with a private copy.
             self._list_unconfirmed(record)
             if elements.visible is not None and elements.is_shared:
-                elements.visible = elements.visible.above(0)
-                elements.is_shared = False
+                _make_private(elements, elements.visible)
         return record
 
     def new_element(self, key_record: Record, kind: int, name: bytes) -> Record:
@@ -255,7 +272,7 @@ class TransactionReads(WriteTimestamps):
             raise Unread(failure)
 
     def resolved(self, record: Record) -> bytes | None:
-        """The result of the bucket's resolver (``RecordContainer``)."""
+        """The result of the bucket's resolver (``RecordContainer``), which fetches the siblings on demand."""
         return self.store.buckets.resolvers.resolve(self.bucket, record.siblings)
 
     # Whole collections.
@@ -317,12 +334,13 @@ class TransactionReads(WriteTimestamps):
         also None for a foreign key whose copy has not been fetched yet. The run then continues with an empty
         collection, and is repeated after the quorum read.
         """
-        first_kind, cleared_at = kind, key_record.cleared_at
+        initial_kind, cleared_at = kind, key_record.cleared_at
         if key_record.changed:
-            first_kind, _, cleared_at, _, _, _, _ = typed.glance(
+            # The stored collection goes with the key's record as it was before the transaction.
+            initial_kind, _, cleared_at, _, _, _, _ = typed.glance(
                 key_record.initial, key_record.flushed_at, key_record.now_ms, element=False
             )
-        if elements.is_ended or first_kind != kind:
+        if elements.is_ended or initial_kind != kind:
             return None
         is_confirmed = (
             bool(self.copies.confirmed_collections)
@@ -332,21 +350,28 @@ class TransactionReads(WriteTimestamps):
         if not key_record.is_foreign:
             collection = self._local_collection(key_record, kind, cleared_at, collection)
         if collection is not None and collection.count_expired(key_record.now_ms):
+            # The source of dots drops them, because a strongly consistent leader must record their expiry.
             key_record.dot_source.expire_fields(key_record.digest, collection, key_record.now_ms)
-        is_whole = collection is not None and collection.is_whole
-        # A collection with an unreadable record is not whole. It is listed even on a single node, so that the
-        # command does not take the readable elements for all of them.
-        if (self.needs_quorum or not is_whole) and not is_confirmed:
-            reference = key_record.digest, kind, cleared_at
-            self._check_failed(reference)
-            self.unconfirmed_collections[reference] = key_record
-            if collection is None:
-                self.missing_locally += 1
+        if not is_confirmed:
+            self._list_collection(key_record, kind, cleared_at, collection)
         # ``Transaction.is_valid`` compares the collection with its state at this first read.
         if collection is not None and not elements.is_confirmed_or_listed:
             elements.seen, elements.seen_fingerprint = collection, collection.fingerprint
         elements.is_confirmed_or_listed = True
         return collection
+
+    def _list_collection(
+        self, key_record: Record, kind: int, cleared_at: int, collection: kernel.CollectionIndex | None
+    ) -> None:
+        """List an unconfirmed collection for the quorum read, if it needs one. Raises ``Unread``."""
+        # A collection with an unreadable record is not whole. It is listed even on a single node, so that the
+        # command does not take the readable elements for all of them.
+        if self.needs_quorum or collection is None or not collection.is_whole:
+            reference = key_record.digest, kind, cleared_at
+            self._check_failed(reference)
+            self.unconfirmed_collections[reference] = key_record
+            if collection is None:
+                self.missing_locally += 1
 
     def _local_collection(
         self, key_record: Record, kind: int, cleared_at: int, copy: kernel.CollectionIndex | None
@@ -421,7 +446,7 @@ class TransactionReads(WriteTimestamps):
         for name in islice(stored, _SEARCHED_MAX):
             if name is None:
                 continue
-            record = self._element(key_record, key_record.kind, name)
+            record = self._element(key_record, kind_of(key_record), name)
             if not record.exists:
                 continue
             if not (record.is_current or self.is_blind):
@@ -444,7 +469,7 @@ class TransactionReads(WriteTimestamps):
             self.needs_quorum
             and elements is not None
             and elements.read_in_step == self._step
-            and key_record.kind
+            and kind_of(key_record)
         ):
             collection = self._visible_collection(key_record)
             if len(collection) <= _REMOVED_SINGLY_MAX:
@@ -470,7 +495,9 @@ class TransactionReads(WriteTimestamps):
             with suppress(Unloaded, Unread, LimitReached):
                 self._visible_collection(key_record)
                 return
-        # With ``CLOCKS`` in place of a kind, the quorum read fetches only the replicas' clocks.
+        # With ``CLOCKS`` in place of a kind, the quorum read fetches only the replicas' clocks. They advance
+        # this node's clock, from which the next run takes the write's timestamp. This read needs no
+        # ``_check_failed``: it ends as confirmed even if too few replicas answer (``replica_clocks.py``).
         reference = key_record.digest, CLOCKS, 0
         if reference not in self.copies.confirmed_collections and not self.bucket.is_strong:
             self.unconfirmed_collections[reference] = key_record

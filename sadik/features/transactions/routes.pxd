@@ -25,7 +25,9 @@ cdef class RouteCache:
     cdef dict _by_bucket
     cdef BucketRoutes _last
 
-    @cython.locals(cached=BucketRoutes, partition=int, needs_coordinator=bint, is_elsewhere=bint)
+    @cython.locals(
+        cached=BucketRoutes, partition=int, needs_coordinator=bint, is_elsewhere=bint, takes_any_replica=bint
+    )
     cpdef route(self, bucket, key, int need, options, bint is_forwarded)
     cdef _report_bypassing_write(self, BucketRoutes cached)
     @cython.locals(cached=BucketRoutes)

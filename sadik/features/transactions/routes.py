@@ -9,6 +9,16 @@ The choice depends on the key's partition and the command's *need* (``interface.
     4 COORDINATOR  is an update, which any replica may run if the bucket has ``updates=anywhere``
     5 ONE_NODE     is a pop, which needs the key's coordinator in every bucket
 
+With several sites, a bucket with a ``home`` or ``w=local`` has a *serving site* for each partition, which
+runs all its commands. That is the home, or without one this node's own site, or a *fallback site* while that
+is unavailable (``node/coordinator/routing.py``). Other buckets have none. The first row that fits applies:
+
+    this node                                        routes a need as at least  forwards a forwarded command
+    is cut off from a quorum (``is_relayed``)        ``coordinated_need``       yes
+    is no primary in the serving site                REPLICA                    yes
+    is no primary, and there is no serving site      itself                     yes, from REPLICA on
+    is a primary there, or the cluster has one site  itself                     from ``coordinated_need`` on
+
 The choice is cached until the node's routes or the bucket's properties change.
 
 This module is compiled (``routes.pxd``).
@@ -51,8 +61,8 @@ class BucketRoutes:
         nodes: The nodes chosen so far, by ``partition << _NEED_BITS | need``.
         waits: By partition, whether updates must wait for a coordinator failover; empty if none must.
         coordinated_need: The lowest need for which all nodes choose the same coordinator.
-        any_site_serves: The cluster has several sites, and the bucket prefers none. So a key's coordinator
-            may be in a different site than its nearest replica.
+        any_site_serves: The cluster has several sites, and the bucket has no serving site. So a key's
+            coordinator may be in a different site than its nearest replica.
         is_elsewhere: By partition, whether this node is not a primary in a site that serves the partition.
         is_relayed: By partition, whether broken links cut this node off from a quorum, so that all commands
             are routed like updates. Both lists are empty in a cluster with one site.
@@ -136,15 +146,16 @@ class RouteCache:
             elif is_elsewhere and not cached.any_site_serves:
                 need = max(need, _REPLICA)
         needs_coordinator = need >= cached.coordinated_need
-        # A forwarded command is forwarded again only to the site that serves it, or if it is an update. Each
-        # hop goes to an earlier site or primary, or follows a newer view, so there are no forwarding loops.
+        # A forwarded command is forwarded again only to the site that serves it, or if it is an update. There
+        # are no loops: a node chooses the first usable site and primary in the partition's preference order,
+        # so each hop goes to an earlier one, or follows a newer view.
         if cached.is_alone or need == _ANY_NODE or (is_forwarded and not (needs_coordinator or is_elsewhere)):
             return None
-        if need == _LIST_READER and (cached.any_site_serves or (options.r or cached.r) == 1):
-            # These reads avoid the hop to the coordinator, which may be in a remote site.
-            need = _REPLICA
+        # A list's reader only prefers the coordinator. It saves that hop if the coordinator may be in a
+        # remote site, or if R=1 asks for a cheap read.
+        takes_any_replica = need == _LIST_READER and (cached.any_site_serves or (options.r or cached.r) == 1)
         partition = _partition_of(cached, key)
-        node = self._node_of(cached, key, partition, need)
+        node = self._node_of(cached, key, partition, _REPLICA if takes_any_replica else need)
         if needs_coordinator and cached.waits and cached.waits[partition]:
             # This node cannot coordinate now, but may know a node through which the update can be relayed.
             relay = int(cached.routes.update_coordinators(bucket).relays[partition])
@@ -166,14 +177,18 @@ class RouteCache:
             self._batches.quorums.note_write(cached.name)
 
     def coordinator(self, bucket: Bucket, key: bytes) -> NodeId | None:
-        """The coordinator of a key, even if its updates must wait; None for this node."""
+        """The node for a key's updates, even if they must wait; None for this node. See ``_node_of``."""
         cached = self._routes_of(bucket)
         if cached.is_alone:
             return None
         return self._node_of(cached, key, _partition_of(cached, key), _COORDINATOR)
 
     def _node_of(self, cached: BucketRoutes, key: bytes, partition: int, need: int) -> NodeId | None:
-        """Return the cached node for a partition and a need, and ask ``Routing`` on a miss."""
+        """Return the cached node for a partition and a need, and ask ``Routing`` on a miss.
+
+        With ``updates=anywhere``, LIST_READER and COORDINATOR get the nearest replica, like REPLICA. ONE_NODE
+        passes ``single``, and gets the one coordinator on which all nodes agree.
+        """
         number = partition << _NEED_BITS | need
         if number in cached.nodes:
             return cached.nodes[number]

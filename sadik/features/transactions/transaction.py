@@ -20,7 +20,8 @@ Each job has a class, and each class extends the one above it, so that a run all
 A collection has one record for its key (``key_record``), and one per element, whose ``parent`` is the former.
 Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
 elements up to that timestamp. ``Record.collection`` is a ``UsedElements``. Its ``visible`` is the collection
-as commands see it, which is built on demand, so setting it to None is always safe.
+as commands see it, and is rebuilt after it was set to None (``reads.py`` has its states). A rebuild applies
+the elements that are changed by then, so a reset after an undo must go through ``_reset_collection``.
 
 A ``Record`` has three version sets. ``in_engine`` is what the engine held, ``initial`` adds what other nodes
 have sent, and ``encoded`` adds the transaction's changes. A record is *foreign* if this node is not one of
@@ -68,8 +69,13 @@ class Transaction(TransactionReads):
             that it has not opened. Set by a write that ends a collection, and by WATCH. Never reset.
         changes_guards: The commit takes or releases guards. Set by ``set_guard``, and never reset.
 
-    Of its base classes' state, it uses the open records (``_records``, ``_keys``, ``_elements``), the changes
-    to revert (``_applied_to_cache``), and the node's state at the start (``_first_ticket``, ``_flushed_at``).
+    It uses this private state of ``TransactionReads``:
+
+        _records, _keys, _elements  the open records
+        _applied_to_cache           the changes of shared collections, which ``close`` reverts
+        _step, _ahead               the number of the current step; the prefetched keys
+        _first_ticket, _flushed_at  the engine's write counter and the bucket's flush timestamp at the start
+        _foreign_actor              the actor that writes the foreign records, as of the first one
 
     The remaining attributes are kept here for ``commands/``, and have no effect on the transaction:
     ``is_one_commit_group`` (all keys of the bucket can change in one commit), ``is_guessed`` (a script was
@@ -127,8 +133,8 @@ class Transaction(TransactionReads):
     def begin_step(self) -> int:
         """Begin a step, and return the savepoint for ``undo``."""
         self._step += 1
-        self.draws = self._step_timestamp = 0
-        self.has_read = self.is_dependent = False
+        self.draws = 0
+        self._begin_timestamp_step()
         return len(self.log)
 
     def before_change(self, record: Record, overwrites_key: bool) -> None:
@@ -177,7 +183,11 @@ class Transaction(TransactionReads):
         return keys
 
     def undo(self, savepoint: int, only: Collection[Record] | None = None) -> None:
-        """Roll back the changes since a savepoint. With ``only``, other keys keep their changes."""
+        """Roll back the changes since a savepoint. With ``only``, other keys keep their changes.
+
+        Guards are not rolled back. Changing one is the last action of its command, and a guard that a failed
+        step leaves behind expires by itself.
+        """
         # Records are restored from the newest change to the oldest. The collections that commands see are
         # corrected lazily: ``note_change`` has their next read apply the restored element.
         undone = list(zip(self.log[savepoint:], self._undo_log[savepoint:], strict=True))
@@ -229,8 +239,9 @@ class Transaction(TransactionReads):
     def close(self) -> None:
         """End the execution, and revert its changes to the node's cached collections."""
         self._ahead = None
-        # A removal reorders a set in memory. If the changes are reverted newest first, two runs restore that
-        # order, so the reruns of SPOP soon choose members that the replicas have already confirmed.
+        # Revert the newest change first. Any order restores the contents, but removing a member also reorders
+        # a set in memory, and SPOP draws by position. With this order the positions repeat every second run,
+        # so a rerun soon draws members that the replicas have already confirmed.
         while self._applied_to_cache:
             record, collection = self._applied_to_cache.popitem()
             collection.put(record.digest, record.name, record.initial)
@@ -238,14 +249,16 @@ class Transaction(TransactionReads):
             digests = b"".join([record.digest for record in self._keys.values()])
             is_write = is_merged = False
             self.store.buckets.on_use(self.bucket, digests, is_write, is_merged)
+        # From here on other code may run, and take timestamps from the node's clock.
         self._advance_clock()
 
     def is_valid(self) -> bool:
         """Return True if all that the run has read is unchanged, so that its writes may be stored.
 
         The caller must store the writes before it yields to the event loop. Only a run that has waited is
-        validated. Its rerun usually finds everything confirmed and commits at once, so a lasting reason for
-        False, such as an unreadable record, does not cause endless reruns.
+        validated, because nothing can change during one that has not. After False, the rerun usually finds
+        everything confirmed, does not wait, and so commits without this check. A lasting reason for False,
+        such as an unreadable record, therefore does not cause endless reruns.
         """
         store = self.store
         try:
@@ -257,6 +270,7 @@ class Transaction(TransactionReads):
         # actor that only other replicas still have. A new flush may hide what the run has read.
         if store.actor != self._first_actor or store.bucket(self._bucket_name).flushed_at != self._flushed_at:
             return False
+        # A takeover has raised the lowest timestamp that a backdated write may have.
         if self._has_outdated_timestamps():
             return False
         if self.is_fragile and store.ticket_last != self._first_ticket:

@@ -26,6 +26,7 @@ cdef class WriteTimestamps(RecordContainer):
     cpdef uint64_t timestamp_of_write(
         self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
     ) except? 0
+    cdef _begin_timestamp_step(self)
     cpdef uint64_t update_earliest(self) except? 0
     @cython.locals(elements=UsedElements, may_backdate=bint)
     cdef uint64_t _timestamp_of_key(

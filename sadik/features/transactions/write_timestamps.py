@@ -5,13 +5,17 @@ Of two concurrent writes, a Redis client sees the one with the greater timestamp
 * A *backdated* one, just above the version that it has read. It is for a write that depends on a read, which
   thereby loses to a concurrent blind write (SET or HSET) that it has not seen.
 * The *shared* one of its *step*, which is one client command with those nested in it, as in EXEC or a script.
-  So of two concurrent steps, one wins as a whole.
+  So of two concurrent steps, one usually wins as a whole. The exceptions are in ``_shared`` and
+  ``_timestamp_of_element``.
 * A *fresh* one from the clock, if the write must rank above records that it has not read. For example, a
   write to the key of a collection *ends* it: it hides all elements up to its timestamp.
 
 Each takeover raises two limits of backdating, so that the new coordinator's updates win over failed ones of
 the old coordinator (``node/data/fence.py``). No update may lie below ``timestamp_min``, which is a little
 before the takeover. One that would lie at or below ``fence``, the takeover's own timestamp, skips ahead.
+
+Fresh timestamps after the first are counted up here, without telling the node's clock. That is safe because a
+run never yields, so no other code takes a timestamp until ``Transaction.close`` calls ``_advance_clock``.
 
 An element's ``parent`` is the record of its key. A record ``is_foreign`` if this node is not one of its
 primaries. It ``is_current`` if other replicas have confirmed it, or will before the commit (``reads.py``).
@@ -39,7 +43,7 @@ class WriteTimestamps(RecordContainer):
     """The part of a transaction that issues timestamps. ``Record`` calls it for each write.
 
     ``commands/core/call.py`` sets ``has_read`` and ``is_dependent`` before each command, and
-    ``Transaction.begin_step`` resets them:
+    ``_begin_timestamp_step`` resets them:
 
         command                          has_read  is_dependent
         SET                              False     False
@@ -68,12 +72,18 @@ class WriteTimestamps(RecordContainer):
         self.has_read = self.is_dependent = False
         # Each of these four is 0 until it is first needed.
         self._last_issued = 0
-        # Timestamps up to this one may be issued without another reading of the clock.
+        # The wall clock plus ``--clock-offset-max-ms``, as of its last reading. Other nodes accept timestamps
+        # up to this one, so they may be issued without another reading.
         self._issue_limit = 0
-        # The shared timestamp of the current step. ``Transaction.begin_step`` resets it.
+        # The shared timestamp of the current step.
         self._step_timestamp = 0
         # The cached result of ``update_earliest``.
         self._backdating_floor = 0
+
+    def _begin_timestamp_step(self) -> None:
+        """Forget the previous step's shared timestamp, and what it has read."""
+        self._step_timestamp = 0
+        self.has_read = self.is_dependent = False
 
     def timestamp_above(self, timestamp: int) -> int:
         """Issue a fresh timestamp above ``timestamp``. Usually only the first one reads the clock."""
@@ -112,7 +122,8 @@ class WriteTimestamps(RecordContainer):
             known: The greatest timestamp that the write must supersede.
             fresh: A new timestamp from the clock, which is the upper bound of the result.
             deletes: The write is a tombstone.
-            may_repeat: The result may equal ``known``, which belongs to a change that is not stored yet.
+            may_repeat: The result may equal ``known``, which belongs to a change that is not stored yet. So a
+                script that sets a key twice can give both writes the step's timestamp.
         """
         # ``known`` of an unreadable record says nothing about the versions that the write must supersede.
         if not self.needs_quorum or not record.readable:
@@ -166,8 +177,10 @@ class WriteTimestamps(RecordContainer):
         """Return the step's timestamp. If that would not supersede ``known``, ``fresh`` replaces it."""
         if self._step_timestamp > known or (self._step_timestamp == known and may_repeat):
             return self._step_timestamp
-        # A key whose timestamp is ahead of the clock must not drag the step's other keys along.
-        if fresh <= self._issue_limit:
+        # ``fresh`` passes the limit only to supersede a version from a wrong clock. That must not drag the
+        # step's other keys along.
+        is_within_clock_limit = fresh <= self._issue_limit
+        if is_within_clock_limit:
             self._step_timestamp = fresh
         return fresh
 
@@ -195,9 +208,10 @@ class WriteTimestamps(RecordContainer):
         return max(timestamp, min(least, fresh))
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """Return how far increments and TTLs of strings and fields may be backdated.
+        """Return the lowest timestamp for a new series of increments, or a TTL; 0 if it must get ``fresh``.
 
-        These are the updates that race with blind writes. 0 means no backdating.
+        This applies to strings and hash fields, whose updates race with blind writes. A *series* is one
+        node's run of increments of a counter.
         """
         # The kinds above ``_HASH`` are sorted sets, lists and streams, which have no such blind writes.
         if not self.needs_quorum or record.is_foreign or record.element_kind > _HASH:
@@ -207,7 +221,9 @@ class WriteTimestamps(RecordContainer):
     def _has_outdated_timestamps(self) -> bool:
         """Return True if a takeover has raised ``timestamp_min`` since a write was backdated.
 
-        That write could lose to a failed update of an earlier coordinator, so it must not be committed.
+        That write could lose to a failed update of an earlier coordinator, so ``Transaction.is_valid``
+        rejects the run. The check covers the writes that have called ``update_earliest``, which include
+        increments. It does not cover a TTL's head, which only ``series_earliest`` limits.
         """
         return 0 < self._backdating_floor < self.store.backdating.timestamp_min
 

@@ -116,5 +116,10 @@ def _is_live_head(value: versions.Value) -> bool:
     return value.kind == typed.HEAD and len(value.metadata) == _METADATA.size
 
 
+def dead_metadata_of(value: versions.Value, reach_of_string: int, expired_at_ms: int) -> bytes:
+    """Return the metadata of the tombstone that replaces a live string or head. A head keeps its reach."""
+    return metadata_of(value, reach_of_string) + expired_at_ms.to_bytes(8, "little")
+
+
 def _totals_above(values: Sequence[versions.Value], cleared_at: int) -> list[versions.Value]:
     return [value for value in values if value.kind == typed.TOTAL and series_start(value) > cleared_at]
