@@ -21,7 +21,7 @@ def any_replica_evicts_volatile_keys() -> Iterator[None]:
 
     def evict(self, cache, choice):
         replicas, items = self._protocol, self._tombstones.make(cache.bucket, choice)
-        self._spawn(replicas.delete_keys(cache.bucket, items, purges=replicas.are_all_replicas_up))
+        self._spawn(replicas.delete_keys(cache.bucket, items, forms_lot=replicas.are_all_replicas_up))
 
     with replaced(Evictor, "_nominate", evict):
         yield

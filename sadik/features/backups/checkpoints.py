@@ -290,8 +290,8 @@ class Checkpoints:
         now_ns = self._clock.monotonic_ns()
         for name, pinned in list(self._pinned.items()):
             is_idle = now_ns - pinned.used_ns > LEASE_S * 1e9
-            # A released checkpoint keeps its entry, so that `_find` can give the reason: until its lease
-            # would have expired, or else until the next check.
+            # A released checkpoint keeps its entry, so that `_find` can give the reason. A later check
+            # deletes the entry, once the checkpoint has been idle for the time of a lease.
             if pinned.lost and is_idle:
                 del self._pinned[name]
             elif not pinned.lost and (is_full or is_idle):

@@ -5,8 +5,8 @@ they would gain access to the cluster's data. Users that equal the backup's do n
 so an interrupted restore can continue.
 
 Restored records get the timestamp 0, so any change that gossip has not brought to this node yet wins over
-them. The backup's tombstones of removed users are restored, too, so an older backup cannot bring those users
-back later.
+them. The backup's tombstones of removed users are restored whenever its users are, so an older backup cannot
+bring those users back later.
 """
 
 from __future__ import annotations

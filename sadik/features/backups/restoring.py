@@ -5,8 +5,9 @@ rehashes and routes each key, because this cluster may have other nodes, another
 and other bucket properties than the one that was backed up. It sends each replica that is up its records in a
 REPAIRS message. Merging is idempotent, so a restore may be repeated.
 
-Two kinds of records are skipped. Outdated records are those of this cluster's own backups that are so old
-that a tombstone which superseded them may have been purged. Hidden records were written before their bucket's
+Two kinds of such records are skipped. Outdated records are those of this cluster's own backups that are so
+old that a tombstone which superseded them may have been purged. Hidden records were written before their
+bucket's
 last flush: no client could read them, but the engine would count them.
 
 The keys of a strongly consistent bucket go to the leaders of their partitions instead
@@ -219,7 +220,7 @@ class RestoreService:
     ) -> int:
         """Ask one replica of each key whether it has a later version. This node is preferred."""
         requests, unassigned = {}, live.copy()
-        for node in sorted(shares, key=self._me.__ne__):
+        for node in sorted(shares, key=lambda node: node != self._me):
             if indexes := sorted(unassigned.intersection(shares[node])):
                 unassigned.difference_update(indexes)
                 stamps = [versions.timestamp_max(batch.payload(i)) for i in indexes]
@@ -227,7 +228,7 @@ class RestoreService:
         return await self._newer.count(requests)
 
     async def _merge_on_replica(self, node: NodeId, packet: bytes) -> bytes:
-        """Merge a packet on one replica. Returns a status per version set, or none if all succeeded."""
+        """Merge a packet on one replica. Returns a status per version set; a peer none if all succeed."""
         if node != self._me:
             return await self._peers.call(
                 node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS["exchange"], lane=BULK

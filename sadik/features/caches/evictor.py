@@ -12,25 +12,24 @@ its share, a step of the worker does the following:
 
 3. It starts a *purge round*, in which all nodes confirm the tombstones and then remove them.
 
-If eviction falls behind, the writes of clients are *paused* (backpressure, ``Bucket.is_write_throttled``).
+If eviction falls behind, the writes of clients are *throttled*: they wait until it has caught up
+(``_apply_backpressure`` sets ``Bucket.is_write_throttled``).
 
-A replica cannot just drop a key, because repair would bring the key back. And a tombstone cannot be purged
-while a replica is down, or after the protocol has failed (``EvictionProtocol.has_failed``). Tombstones then
-accumulate, and ``_escalate`` sets these fields of the cache's state, in this order:
+A replica cannot just drop a key, because repair would bring the key back. So while tombstones cannot be
+purged, they accumulate, and the cache excludes a node, *stalls* its eviction, or is flushed
+(``escalation.py``).
 
-field          effect                     set when                       reset when
-excludes       purge rounds leave out     tombstones take _ESCALATE_AT,  that node can no longer be excluded
-               one absent node            and a node can be excluded     (``_step``)
-stalled_bytes  eviction *stalls*: it      tombstones take _ESCALATE_AT,  ``has_failed`` is cleared, too few
-               waits for a purge, and     and enough nodes are up, but   nodes are up, or the cache gives up
-               writes pause more often    the protocol has failed        (``_update_stall``)
-has_given_up   the cache does not stall   a stalled cache has grown by   ``has_failed`` is cleared
-               again                      _STALLED_GROWTH                (``_update_stall``)
-is_flushing    no second flush begins     tombstones take _FLUSH_AT      the flush has ended (``_flush``)
+The tombstones of one eviction form a *lot*, and are purged together. These states of the protocol, which only
+it changes, steer the loop:
 
-A stalled cache has not given up; all other combinations can occur. A ``volatile`` cache sets none of these
-fields. ``has_failed`` is shared by all caches, and a cache that begins to exclude clears it. That also ends
-the stalls of the other caches, which stall again if the next purge round fails.
+state               holds while                                 the loop
+has_backlog         too many tombstones await their purge, or   evicts nothing, and starts a purge round
+                    too many requests their reply
+has_purgeable_lots  a lot has reached all its replicas          starts a purge round within a second
+has_failed          a lot or round has failed, and no round     forms no lots, tries a round each second, and
+                    has succeeded since                         may escalate
+removing_elements   elements of evicted collections are being   evicts nothing from those buckets
+                    removed
 
 A node without caches runs none of this. ``protocol.py`` lists the messages and invariants.
 """
@@ -47,6 +46,7 @@ from typing import Any, Final
 from sadik.env.awaiting import end, woken
 from sadik.errors import SadikError
 from sadik.features.caches.clock_hand import ClockHand, EvictionChoice
+from sadik.features.caches.escalation import Escalation, Measure
 from sadik.features.caches.messages import DeleteKeys
 from sadik.features.caches.protocol import EvictionProtocol
 from sadik.features.caches.recency import Recency
@@ -72,20 +72,12 @@ _PURGE_AT: Final = 0.01
 """Tombstones of this total size are purged at once. Smaller amounts wait for the next second."""
 _OUTAGE_EXCESS: Final = 0.05
 """The excess that a cache may have while a replica is down, so that a short outage evicts nothing."""
-_PAUSE_AT: Final = 0.08
-"""The excess over the share at which the writes of clients are paused."""
+_THROTTLE_AT: Final = 0.08
+"""The excess over the share at which the writes of clients are throttled."""
 _HEADROOM: Final = 0.08
-"""A node keeps this much free for a while after writes were paused, because more will come."""
+"""A node keeps this much free for a while after writes were throttled, because more will come."""
 _STALLED_MARGIN: Final = 0.01
-"""While eviction is stalled, writes may add this much between two pauses."""
-_STALLED_GROWTH: Final = 0.2
-"""A stall ends once the cache has grown by this much, because the purge may never succeed."""
-
-# These constants are fractions of a cache's current bytes, taken by tombstones that cannot be purged.
-_ESCALATE_AT: Final = 0.1
-"""An unreachable node is excluded, and later needs a refill. Or else eviction stalls."""
-_FLUSH_AT: Final = 0.5
-"""The cache is flushed."""
+"""While eviction is stalled, writes may add this much before they are throttled again."""
 
 # These constants are fractions of a node's memory limit.
 _GROW_BELOW: Final = 0.75
@@ -98,9 +90,9 @@ _SHRINK_FACTOR: Final = 1.05
 
 _OVERSHOOT_BYTES_MAX: Final = 1 << 18
 _MEMORY_CAP_MIN: Final = 1 << 20
-_PAUSE_BYTES_MIN: Final = 1 << 14
-_PAUSE_NS: Final = 2_000_000_000
-"""Writes are paused for at most this long, because eviction may be waiting for a node that hangs."""
+_THROTTLE_BYTES_MIN: Final = 1 << 14
+_THROTTLE_NS: Final = 2_000_000_000
+"""Writes are throttled for at most this long, because eviction may be waiting for a node that hangs."""
 _HEADROOM_NS: Final = 5_000_000_000
 _STEP_NS: Final = 5_000_000
 """The time that one step spends on a cache."""
@@ -124,41 +116,33 @@ class _CacheState:
         evicting_replicas: About how many replicas, including this one, evict the same keys. It is 0 if too
             few nodes are up for a write, and then this node evicts nothing.
         share: This node's part of the limit, in bytes.
-        ceiling: Writes are paused while the cache has more bytes than this. After the limit was lowered, the
-            ceiling follows the shrinking cache down.
-        paused_ns: When the current pause of writes began.
+        ceiling: Writes are throttled while the cache has more bytes than this. After the limit was lowered,
+            the ceiling follows the shrinking cache down.
+        throttled_ns: When the current throttling of writes began.
         headroom_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
         written: The number of operations in batches with writes since the latest step. Each evicted record
-            subtracts one, so it is positive while eviction is behind the writes.
+            subtracts one, and a step may exceed its time while it is positive. Each step ends by
+            zeroing it. That loses no work: the excess in bytes decides how much is evicted.
         key_count: The number of keys at the latest step, which determines the size of the recency table.
         memory_cap: An upper bound on ``share``, in bytes, while the node is short of memory.
         nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
-        stalled_bytes: The cache's bytes when eviction stalled; 0 if it is not stalled.
-        excludes, has_given_up, is_flushing: See the table in the module's docstring.
     """
 
     bucket: Bucket
     hand: ClockHand
+    escalation: Escalation
     share_inputs: object = None
     partition_fraction: float = 0.0
     evicting_replicas: int = 0
     share: float = 0.0
     ceiling: float = math.inf
-    paused_ns: int = 0
+    throttled_ns: int = 0
     headroom_until_ns: int = 0
     written: int = 0
     key_count: int = 0
     memory_cap: float = math.inf
-    excludes: bool = False
-    stalled_bytes: int = 0
-    has_given_up: bool = False
     nominated: set[bytes] = field(default_factory=set)
     nominated_bytes: int = 0
-    is_flushing: bool = False
-
-    @property
-    def is_stalled(self) -> bool:
-        return self.stalled_bytes > 0
 
     def reset_ceiling(self) -> None:
         """Let the next ``_apply_backpressure`` set the ceiling afresh, from the cache's current size."""
@@ -188,7 +172,7 @@ class Evictor(BackgroundWorker):
         self._core = core
         self._store, self._buckets = core.store, core.store.buckets
         self._clock = core.store.clock
-        self._pauses, self._flush_buckets = pauses, flush
+        self._throttle_writes, self._flush_buckets = pauses.throttle_writes, flush
         self._wake = asyncio.Event()
         self._protocol = EvictionProtocol(core, replication_of, self._wake.set)
         self._tombstones = self._protocol.tombstones
@@ -241,7 +225,8 @@ class Evictor(BackgroundWorker):
         """Record an access to some keys of a cache. A write also wakes the worker.
 
         ``is_merged`` says that the keys come from another replica, which has reported the access itself. The
-        tombstones of an eviction also arrive here as writes, but do not count as accesses.
+        tombstones of an eviction arrive here too, always as merged writes and with ``is_evicting`` set
+        (``EvictionTombstones.store``). So they are neither recorded nor reported as accesses.
         """
         if not self._store.changes.is_evicting:
             self._recency.note(digests)
@@ -252,7 +237,7 @@ class Evictor(BackgroundWorker):
             if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
                 self._active[bucket.name] = cache
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
-                # Pause the writes at once, because a burst may go on for long before the next step.
+                # Throttle the writes at once, because a burst may go on for long before the next step.
                 if not bucket.is_write_throttled:
                     self._apply_backpressure(cache)
 
@@ -275,7 +260,7 @@ class Evictor(BackgroundWorker):
         self._recency = Recency()
 
     def _on_error(self, error: Exception) -> float:
-        """Resume paused writes after a failed step, because nothing is being evicted."""
+        """Resume throttled writes after a failed step, because nothing is being evicted."""
         for cache in self._caches.values():
             cache.share_inputs, cache.evicting_replicas = None, 0
             self._apply_backpressure(cache)
@@ -293,6 +278,7 @@ class Evictor(BackgroundWorker):
         self._fit_recency()
         if is_new_second:
             self._recency.tick()
+            # Another node's lot gets no ``Purge`` if that node has failed.
             self._tombstones.untrack_overdue()
         if self._reported_tick != self._recency.now:
             self._reported_tick = self._recency.now
@@ -301,14 +287,13 @@ class Evictor(BackgroundWorker):
         for name, cache in list(self._active.items()):
             self._fit_memory(cache, is_new_second=is_new_second)
             self._compute_share(cache)
-            cache.excludes = cache.excludes and protocol.can_exclude(cache.bucket)
-            self._update_stall(cache)
+            has_stall_ended = cache.escalation.update(cache.share)
+            if has_stall_ended:
+                cache.reset_ceiling()
+            is_paused_by_conversion = cache.bucket.stops_writes
             # Elements that are being removed still count as stored, and would cause further evictions.
-            if (
-                cache.evicting_replicas
-                and not cache.bucket.stops_writes
-                and name not in protocol.removing_elements
-            ):
+            is_size_outdated = name in protocol.removing_elements
+            if cache.evicting_replicas and not is_paused_by_conversion and not is_size_outdated:
                 await self._evict(cache)
             cache.written = 0
             self._apply_backpressure(cache)
@@ -329,12 +314,10 @@ class Evictor(BackgroundWorker):
             return False
         # After a failure, evictions form no lots until a round succeeds. So try a round without lots once per
         # second, unless it must fail because a node is down.
-        if (
-            is_new_second
-            and protocol.has_failed
-            and (protocol.are_all_replicas_up or any(cache.excludes for cache in self._caches.values()))
-        ):
-            return True
+        if is_new_second and protocol.has_failed:
+            excludes = any(cache.escalation.excludes for cache in self._caches.values())
+            if excludes or protocol.are_all_replicas_up:
+                return True
         # A backlog of tombstones stops eviction until they are purged, so it cannot wait for the next second.
         return (is_new_second or has_many_tombstones or protocol.has_backlog) and protocol.has_purgeable_lots
 
@@ -351,11 +334,12 @@ class Evictor(BackgroundWorker):
         buckets = self._buckets.caches
         for name in sorted(self._caches.keys() ^ buckets.keys()):
             if name in buckets:
-                hand = ClockHand(self._store.engine, self._recency, buckets[name], self._core.entropy)
-                self._caches[name] = _CacheState(buckets[name], hand)
+                bucket = buckets[name]
+                hand = ClockHand(self._store.engine, self._recency, bucket, self._core.entropy)
+                self._caches[name] = _CacheState(bucket, hand, Escalation(self._protocol, bucket))
             else:
                 self._key_count -= self._caches[name].key_count
-                self._pauses.throttle_writes(self._caches.pop(name).bucket, is_on=False)
+                self._throttle_writes(self._caches.pop(name).bucket, is_on=False)
         self._active = dict(self._caches)
         self._has_changed = False
         self._recency.keeps_frequent = any(
@@ -392,8 +376,8 @@ class Evictor(BackgroundWorker):
             targets.primaries == view.me
         ).any(1)
         # All keys of this bucket are in one partition.
-        if isinstance(properties.partition, int):
-            is_replica = is_replica[[properties.partition % len(is_replica)]]
+        if properties.together:
+            is_replica = is_replica[[(properties.partition or 0) % len(is_replica)]]
         # A former replica keeps its keys until rebalancing is complete.
         cache.partition_fraction = max(
             float(is_replica.mean()), 0.0 if is_rebalanced else cache.partition_fraction
@@ -412,24 +396,8 @@ class Evictor(BackgroundWorker):
             cache.reset_ceiling()
         cache.share_inputs = share_inputs
         # A flush or a returning node makes the estimate obsolete, and it must not cause another escalation.
+        # The other inputs reset it too, which only delays an escalation until the hand has read more pages.
         cache.hand.tombstone_fraction = 0.0
-
-    def _may_purge(self, cache: _CacheState) -> bool:
-        """Return True if enough nodes are up to purge a cache's tombstones."""
-        return self._protocol.are_all_replicas_up or cache.excludes
-
-    def _update_stall(self, cache: _CacheState) -> None:
-        """End a stall once a purge has succeeded, is impossible, or takes too long."""
-        has_failed = self._protocol.has_failed
-        if not has_failed:
-            cache.has_given_up = False
-        if not cache.is_stalled:
-            return
-        growth = self._protocol.bytes_of(cache.bucket) - cache.stalled_bytes
-        cache.has_given_up = has_failed and growth > _STALLED_GROWTH * cache.share
-        if not has_failed or not self._may_purge(cache) or cache.has_given_up:
-            cache.stalled_bytes = 0
-            cache.reset_ceiling()
 
     def _excess_bytes(self, cache: _CacheState, *, can_purge: bool) -> float:
         """Return the bytes that all replicas together should evict now. It may be negative."""
@@ -446,11 +414,11 @@ class Evictor(BackgroundWorker):
 
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
-        if cache.share == math.inf or cache.is_stalled:
+        if cache.share == math.inf or cache.escalation.is_stalled:
             return
         protocol, tombstones, bucket = self._protocol, self._tombstones, cache.bucket
         properties = bucket.properties
-        can_purge = self._may_purge(cache) and not protocol.has_failed
+        can_purge = cache.escalation.can_purge
         excess = self._excess_bytes(cache, can_purge=can_purge)
         if excess <= 0:
             return
@@ -486,33 +454,18 @@ class Evictor(BackgroundWorker):
             if evicts_only_volatile(properties):
                 self._nominate(cache, choice)
             else:
-                await protocol.delete_keys(bucket, tombstones.make(bucket, choice), purges=can_purge)
+                await protocol.delete_keys(bucket, tombstones.make(bucket, choice), forms_lot=can_purge)
             wanted_bytes -= choice.size
             cache.written -= choice.records
 
     def _escalate(self, cache: _CacheState) -> bool:
         """Exclude a node, stall or flush if too many tombstones cannot be purged. Returns True if it did."""
-        protocol, bucket = self._protocol, cache.bucket
-        if evicts_only_volatile(bucket.properties):
-            return False
-        stored = protocol.bytes_of(bucket)
         # The hand estimates the fraction from the pages of keys that it reads, which have no elements.
-        tombstone_bytes = cache.hand.tombstone_fraction * self._store.engine.count_bytes(bucket.space)
-        if tombstone_bytes > _ESCALATE_AT * stored:
-            if not cache.excludes and protocol.can_exclude(bucket):
-                cache.excludes = True
-                protocol.retry_with_exclusion()
-                return True
-            if self._may_purge(cache) and not cache.has_given_up:
-                # Before a purge, the nodes must run anti-entropy or deliver hints. Meanwhile, a burst of
-                # writes could turn the whole cache into tombstones.
-                cache.stalled_bytes = stored
-                return True
-        if tombstone_bytes > _FLUSH_AT * stored and not cache.is_flushing:
-            cache.is_flushing = True
+        tombstone_bytes = cache.hand.tombstone_fraction * self._store.engine.count_bytes(cache.bucket.space)
+        measure = cache.escalation.escalate(tombstone_bytes)
+        if measure is Measure.FLUSH:
             self._spawn(self._flush(cache))
-            return True
-        return False
+        return measure is not None
 
     def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
         """Ask the coordinators of the chosen keys to evict them (``volatile_eviction.py``)."""
@@ -559,26 +512,26 @@ class Evictor(BackgroundWorker):
                 repr(bucket.name)[1:],
             )
         finally:
-            cache.is_flushing = False
+            cache.escalation.end_flush()
 
     def _apply_backpressure(self, cache: _CacheState) -> None:
-        """Pause the writes of clients while a cache is far above its share, and resume them afterwards.
+        """Throttle the writes of clients while a cache is far above its share, and resume them afterwards.
 
         Between two resets, the ceiling only falls, to a margin above the cache's size or share. It is reset
-        after a pause of ``_PAUSE_NS``, so that writes may add one more margin, and then pause again.
+        after ``_THROTTLE_NS``, so that writes may add one more margin before they are throttled again.
         """
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
         stored = self._protocol.bytes_of(bucket)
-        if cache.is_stalled:
+        if cache.escalation.is_stalled:
             margin = _STALLED_MARGIN * cache.share
         else:
-            margin = max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
+            margin = max(_THROTTLE_AT * cache.share, _THROTTLE_BYTES_MIN)
         if not bucket.is_write_throttled:
-            cache.paused_ns = now_ns
-        elif now_ns - cache.paused_ns > _PAUSE_NS:
+            cache.throttled_ns = now_ns
+        elif now_ns - cache.throttled_ns > _THROTTLE_NS:
             cache.reset_ceiling()
         cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
-        # A node that cannot evict does not pause writes, because the wait would free nothing.
-        self._pauses.throttle_writes(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
+        # A node that cannot evict does not throttle writes, because the wait would free nothing.
+        self._throttle_writes(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
         if bucket.is_write_throttled:
             cache.headroom_until_ns = now_ns + _HEADROOM_NS

@@ -38,7 +38,8 @@ class Exclusions:
 
     Attributes:
         latest: The latest exclusion that this node knows. Its ``node`` is empty if none is in force. Its
-            ``stamp`` is then the timestamp up to which all exclusions are applied or ended.
+            ``stamp`` is then the timestamp up to which all exclusions are applied or ended. These are the
+            timestamps of purge rounds (``protocol.py``).
     """
 
     def __init__(self, core: Node) -> None:
@@ -52,7 +53,7 @@ class Exclusions:
             with reading("the exclusion of a node from caches"):
                 self.latest = msgspec.msgpack.decode(stored, type=Exclusion)
 
-    def absent(self) -> NodeId:
+    def absent_node(self) -> NodeId:
         """Return the only node that is down, with all its processes; empty if there is no such node."""
         view = self._core.batches.view
         down = {*map(node_of, view.down)}
@@ -82,7 +83,7 @@ class Exclusions:
         core = self._core
         # ``is_complete``: this replica is not known to lack any data. A node that has just applied its own
         # exclusion is not complete before its refill, and so consents to no other.
-        if self.absent() != exclusion.node or not core.anti_entropy.is_complete:
+        if self.absent_node() != exclusion.node or not core.anti_entropy.is_complete:
             raise Unavailable(
                 f"node {core.id} cannot exclude node {exclusion.node}: the set of down nodes differs or a "
                 "repair is in progress"

@@ -17,7 +17,7 @@ from sadik.storage.engine import DIGEST_BYTES
 NO_LOT: Final = 0
 """The ``DeleteKeys.lot`` of tombstones for which no ``Purge`` will follow."""
 KEEP_TOMBSTONES: Final = 0
-"""The ``Purge.stamp`` that gives up its lots: the receiver stops tracking them, and purges nothing."""
+"""The ``Purge.stamp`` that abandons its lots: the receiver stops tracking them, and purges nothing."""
 
 
 class DeleteKeys(Packed, frozen=True, tag=0):
@@ -29,7 +29,8 @@ class DeleteKeys(Packed, frozen=True, tag=0):
     Attributes:
         lot: The sender's id for this group of tombstones, or ``NO_LOT``.
         items: The digest, the record name and the tombstone of each key.
-        nominated: Keys that the receiver coordinates, and should evict if they still have a TTL.
+        nominated: Keys, not record names, that the receiver coordinates, and should evict if they still have
+        a TTL.
     """
 
     bucket: BucketName

@@ -25,10 +25,17 @@ steps above, but *revokes* (undoes) the tombstones that no other replica accepts
 tombstone, and is cut off. Its successor n2 cannot see the tombstone, and acknowledges a PERSIST. If n1 kept
 the tombstone, repair would later delete a key without a TTL.
 
+Revoking is local, and takes any error for a rejection. So a replica may keep a revoked tombstone, if its
+reply was lost or it rejected only other keys of the request. Repair then spreads the tombstone, and the
+eviction takes effect after all, like a delete whose outcome was unknown. That replica has stored it while n1
+was still the coordinator, because it rejects those of a demoted one (``_on_delete_keys``). The cases in which
+such a late eviction overrides a PERSIST are a documented limit (``docs/inside/decisions/0024-caches.md``).
+
 Invariants:
 
-- A tombstone is purged only after all nodes have answered ``PreparePurge``. The one exception is an excluded
-  node, which drops its copy when it returns (``exclusion.py``).
+- A tombstone is purged only after all nodes have answered ``PreparePurge``, with two exceptions. An excluded
+  node is left out, and drops its copy when it returns (``exclusion.py``). And the only replica of its keys
+  (``View.holds_alone``) skips step 2, because no other copy exists that could bring a value back.
 - No node keeps values whose tombstones were purged. A node that starts on an old copy of its disk finds that
   out from the ``EvictionHistory`` that each node sends it, and drops its copy (``purge_history.py``).
 """
@@ -39,6 +46,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from types import NoneType
 from typing import Any, Final, NamedTuple
@@ -94,6 +102,21 @@ class _SentLot(NamedTuple):
     view_number: int
 
 
+@dataclass(slots=True, eq=False)
+class _ConditionalEviction:
+    """Tombstones of a ``volatile`` eviction that wait for the replicas' answers.
+
+    Attributes:
+        unaccepted: By index, those that no other replica has accepted so far.
+        before: By digest, the version sets that they have replaced.
+        was_revoked_early: This node was demoted during the wait, and has revoked those unaccepted by then.
+    """
+
+    unaccepted: dict[int, Item]
+    before: dict[bytes, bytes | None]
+    was_revoked_early: bool = False
+
+
 class EvictionProtocol(Feature):
     """Sends and answers the messages that evict keys on all replicas.
 
@@ -130,8 +153,7 @@ class EvictionProtocol(Feature):
         self._buckets_with_lots: set[bytes] = set()
         # The number of ``DeleteKeys`` requests without a reply.
         self._unanswered = 0
-        # For each conditional eviction in flight, a function that undoes its unaccepted tombstones.
-        self._revocations: list[Callable[[], None]] = []
+        self._conditional_evictions: list[_ConditionalEviction] = []
         core.takeover.on_demoted.subscribe(self._on_demoted)
         self._history = PurgeHistory(core, self.exclusions, self.bytes_of)
         self._nodes = core.batches.view.nodes
@@ -162,7 +184,7 @@ class EvictionProtocol(Feature):
     def can_exclude(self, bucket: Bucket) -> bool:
         """Whether a cache can purge its tombstones without the one node that is unreachable."""
         return (
-            bool(self.exclusions.absent())
+            bool(self.exclusions.absent_node())
             and self.exclusions.allows(bucket)
             and self._has_no_former_replica()
         )
@@ -196,12 +218,12 @@ class EvictionProtocol(Feature):
     # The sending side: the node that evicts.
 
     async def delete_keys(
-        self, bucket: Bucket, items: Sequence[Item], *, purges: bool, is_conditional: bool = False
+        self, bucket: Bucket, items: Sequence[Item], *, forms_lot: bool, is_conditional: bool = False
     ) -> None:
         """Store tombstones, and send them to the other replicas. Raises ``StorageError``.
 
         Args:
-            purges: Track the tombstones as a lot, so that ``run_purge_round`` purges them.
+            forms_lot: Track the tombstones as a lot, so that ``run_purge_round`` purges them.
             is_conditional: Revoke the tombstones that no other replica accepts.
         """
         digests = [digest for digest, _, _ in items] if is_conditional else []
@@ -209,7 +231,7 @@ class EvictionProtocol(Feature):
         items = self.tombstones.store(bucket, items)
         if not items:
             return
-        lot = self._peers.next_request() if purges else NO_LOT
+        lot = self._peers.next_request() if forms_lot else NO_LOT
         replicas = self._remote_replicas(bucket, items)
         if lot != NO_LOT:
             self._buckets_with_lots.add(bucket.name)
@@ -237,7 +259,7 @@ class EvictionProtocol(Feature):
         """Return the other replicas that must get some tombstones, each with the indexes of its items."""
         digests = b"".join([digest for digest, _, _ in items])
         # A lot does not wait for a single absent node, because its purge round will exclude that node.
-        absent = self.exclusions.absent()
+        absent = self.exclusions.absent_node()
         return {
             node: indexes.tolist()
             for node, indexes in other_replicas(self._core.batches.view, bucket, digests)
@@ -253,14 +275,9 @@ class EvictionProtocol(Feature):
         answer_count: int,
     ) -> list[Item]:
         """Wait for the replicas' answers, revoke the tombstones that none accepts, and return the others."""
-        routes = self._core.batches.routes
         unaccepted = dict(enumerate(items))
-
-        def revoke() -> None:
-            # A demotion calls this early, for all that is unaccepted by then. Revoking twice does no harm.
-            self.tombstones.revoke(unaccepted.values(), before)
-
-        self._revocations.append(revoke)
+        eviction = _ConditionalEviction(unaccepted, before)
+        self._conditional_evictions.append(eviction)
         try:
             for _ in range(answer_count):
                 if not unaccepted:
@@ -268,19 +285,22 @@ class EvictionProtocol(Feature):
                 for index in await answers.get():
                     unaccepted.pop(index, None)
         finally:
-            self._revocations.remove(revoke)
-        revoke()
+            # Only a shutdown cancels the wait. A graceful one has demoted this node, and so revoked, before.
+            self._conditional_evictions.remove(eviction)
+        # Revoking a tombstone for the second time does nothing.
+        self.tombstones.revoke(unaccepted.values(), before)
         accepted = [item for index, item in enumerate(items) if index not in unaccepted]
-        if self._core.batches.routes is routes:
-            return accepted
-        # A demotion may have revoked tombstones that a replica has accepted afterwards, so store them again.
-        return self.tombstones.store(bucket, accepted)
+        if eviction.was_revoked_early:
+            # A replica may have accepted some of the revoked tombstones afterwards, so store them again.
+            return self.tombstones.store(bucket, accepted)
+        return accepted
 
     def _on_demoted(self) -> None:
         """Revoke the unaccepted tombstones before the next coordinator's reads can spread them."""
         with suppress(SadikError):
-            for revoke in self._revocations:
-                revoke()
+            for eviction in self._conditional_evictions:
+                eviction.was_revoked_early = True
+                self.tombstones.revoke(eviction.unaccepted.values(), eviction.before)
 
     async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:
         """Ask a coordinator to evict those keys that have a TTL. Raises if it finds none to evict."""
@@ -310,7 +330,7 @@ class EvictionProtocol(Feature):
         items = [
             (digest, name, tombstone) for digest, name, tombstone in items if digest not in awaiting_purge
         ]
-        await self.delete_keys(bucket, items, purges=can_purge, is_conditional=True)
+        await self.delete_keys(bucket, items, forms_lot=can_purge, is_conditional=True)
 
     def _on_answer(
         self,
@@ -349,12 +369,13 @@ class EvictionProtocol(Feature):
         view = self._core.batches.view
         # The timestamp must be above the latest exclusion, which this round renews or ends.
         timestamp = self._core.store.timestamp_above(self.exclusions.latest.stamp)
-        absent = self.exclusions.absent()
+        absent = self.exclusions.absent_node()
         nodes = [self._me, *self._others(without=absent)]
         exclusion = None
         if absent:
             exclusion = Exclusion(absent, timestamp, tuple(sorted(self._buckets_with_lots)))
-            # Ask for consent first. Two nodes that cannot reach only each other must not exclude each other.
+            # Ask for consent first. If only the link between two nodes is broken, each takes the other for
+            # absent, and the remaining nodes refuse both.
             all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
         if not view.holds_alone:
             request = PreparePurge(view.layout.mark, timestamp, exclusion)
@@ -391,6 +412,8 @@ class EvictionProtocol(Feature):
         """Send a one-way notice. It is lost if the connection breaks."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(notice)),))
 
+    # The core calls the next four methods (``Feature`` and ``Retention`` in ``node/hooks.py``).
+
     def on_view(self, view: View) -> None:
         """Tell joining nodes of earlier evictions, or their disks would look old at their next start."""
         known, self._nodes = self._nodes, view.nodes
@@ -402,13 +425,16 @@ class EvictionProtocol(Feature):
         return self.tombstones.purged_below
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
-        """Whether a hint can be dropped: it is for an excluded node, which will be refilled anyway."""
+        """Return True if a hint is obsolete: it is for an excluded node, which will be refilled anyway."""
         latest = self.exclusions.latest
         return node_of(owner) == latest.node and bucket_of(name) in latest.buckets
 
     def on_old_disk(self, *, is_backup: bool) -> None:
+        """Handle the discovery that this node runs on an old copy of its disk."""
         if is_backup:
             self._history.on_restored_backup()
+
+    # Links that come up or go down.
 
     def _send_history(self, nodes: Iterable[NodeId]) -> None:
         """Tell some nodes about the flushes and evictions that they may have missed."""

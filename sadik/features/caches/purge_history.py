@@ -67,7 +67,10 @@ class PurgeHistory:
     # This node's part in purge rounds.
 
     def begin_prepare(self, timestamp: int) -> int:
-        """Store the timestamp of a ``PreparePurge``. Returns the ticket that must be synced, or 0."""
+        """Store the timestamp of a ``PreparePurge``. Returns the ticket, or 0 if it was stored already.
+
+        The caller syncs the engine's latest ticket in either case.
+        """
         return self._persist_timestamp(_CLEAN, timestamp)
 
     def end_prepare(self, connected: Iterable[NodeId]) -> None:
@@ -76,7 +79,8 @@ class PurgeHistory:
 
     def on_purge(self, timestamp: int) -> None:
         """Record that all nodes, except an excluded one, have prepared a round."""
-        # Record only a round that this node has prepared. Any other says nothing about the nodes' disks.
+        # Record only a round up to the latest one that this node has prepared. A later one says nothing about
+        # the nodes' disks.
         if timestamp <= self._timestamps[_CLEAN]:
             self._persist_timestamp(_PURGED, timestamp)
             self._limit_backdating(timestamp)

@@ -21,9 +21,16 @@ from sadik.node.data.store import Store
 from sadik.node.ranges import range_of
 
 _ACTOR: Final = 255
-"""The actor id of eviction on all nodes. It writes only tombstones, so its clock entry covers no data."""
-_BACKDATE_MS: Final = 2000
-"""The tombstone of a string gets a timestamp this far in the past, so that a concurrent SET wins."""
+"""The actor id of eviction on all nodes. It writes only tombstones, so its clock entry covers no data.
+
+Two nodes may evict one key. With different timestamps, a merge keeps the later tombstone. With the same, the
+dot is used twice, but for identical values. Either way it unites the clocks, so all that either node has
+deleted stays deleted.
+"""
+_BACKDATE: Final = timestamp_at(2000)
+"""The tombstone of a string gets a timestamp two seconds in the past, so that a concurrent SET wins."""
+_PURGED_BELOW_MARGIN: Final = timestamp_at(1000)
+"""``purged_below`` is set a second ahead, to save writes."""
 _NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
 _PAGE_KEYS: Final = 2048
 _PAGE_BYTES: Final = 16 << 20
@@ -74,7 +81,7 @@ class EvictionTombstones:
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
         """Return a tombstone for each victim under an ``allkeys`` policy. Raises ``ClockError``."""
         now, now_ms = self._store.timestamp_above(bucket.flushed_at), self._store.clock.wall_ms()
-        backdated = now - timestamp_at(_BACKDATE_MS)
+        backdated = now - _BACKDATE
         items = []
         for victim in choice.victims:
             digest, name, stored = victim.digest, victim.name, victim.value or b""
@@ -116,7 +123,8 @@ class EvictionTombstones:
                 if stored := _undo_tombstone(entry.value or b"", tombstone, before[digest] or b""):
                     # A merge alone would restore nothing, because the tombstone's clock covers the values. A
                     # failure between the two writes leaves this replica without the record, and repair copies
-                    # it from the others.
+                    # it from the others. The removal also discards the key's key-only hints, so anti-entropy
+                    # brings the restored values to a replica that has missed them.
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
@@ -126,7 +134,7 @@ class EvictionTombstones:
                         self._store.on_gap(self._store.buckets.of_record(name).name)
 
     def remove_elements(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
-        """Remove the elements that stored tombstones hide. This yields between pages."""
+        """Remove the elements that stored tombstones hide. Iterate to run it: it yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
         if not self._engine.count_bytes(space):
             return
@@ -188,9 +196,9 @@ class EvictionTombstones:
             self._store.remove(purgeable)
 
     def _note_purged(self, bucket: Bucket, timestamp: int) -> None:
-        """Raise a bucket's timestamp in ``purged_below``. It is set a second ahead, to save writes."""
+        """Raise a bucket's timestamp in ``purged_below``."""
         if timestamp >= self.purged_below.get(bucket.name, 0):
-            timestamp += timestamp_at(1000)
+            timestamp += _PURGED_BELOW_MARGIN
             self._engine.system_put(_EVICTED + bucket.name, timestamp.to_bytes(8))
             self.purged_below[bucket.name] = timestamp
 
@@ -212,14 +220,15 @@ class EvictionTombstones:
             self.untrack(node, number)
 
 
-def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: int) -> bytes:
+def tombstone_of(stored: bytes, timestamp_min: int, flushed_at: int, now_ms: int) -> bytes:
     """Return the tombstone that replaces a version set, timestamped ``timestamp_min`` or later.
 
-    It is also above ``hidden_until``, the bucket's flush timestamp, and above all values of the set.
+    It is also above the bucket's flush timestamp, and above all values of the set.
     """
+    hidden_until = flushed_at
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
-        hidden_until = cleared_at_of(stored, hidden_until, now_ms)
+        hidden_until = cleared_at_of(stored, flushed_at, now_ms)
     timestamp = max(timestamp_min, hidden_until + 1, versions.timestamp_max(stored) + 1)
     # The result has the clock of ``stored``, and the tombstone as its only value.
     kind, expires_at_ms, metadata, payload = 0, -1, b"", b""
@@ -236,9 +245,10 @@ def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes
     if tombstone not in values:
         return b""
     kept = {*values} - {tombstone}
-    # A counter's later total from an actor includes the earlier one, which must not come back.
-    series = {value.actor for value in kept if value.kind == typed.TOTAL}
-    kept |= {value for value in old_values if value.actor not in series}
+    # A counter's later total includes the earlier one of its series, which must not come back. Each series
+    # has an actor of its own (``kernels/reference/typed.py``), so this never excludes a base value or a head.
+    series_actors = {value.actor for value in kept if value.kind == typed.TOTAL}
+    kept |= {value for value in old_values if value.actor not in series_actors}
     # The tombstone was made from a quorum read, so its vector clock may cover values that only other replicas
     # have. Keeping that clock would make a merge drop them, so rebuild it from what this replica has stored.
     seen = dict(old_entries)
@@ -249,12 +259,14 @@ def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes
 
 def _may_be_crdt(stored: bytes) -> bool:
     """Whether a key is a counter, a collection, or a number that another replica may have incremented."""
-    _, _, _, _, payload_start, payload_stop, _ = typed.glance(stored, 0, 0, False)
+    # With no flush and at the time 0, the value is found even if it is hidden or has expired.
+    visible_after, now_ms, is_element = 0, 0, False
+    *_, payload_start, payload_stop, _ = typed.glance(stored, visible_after, now_ms, is_element)
     return typed.is_typed(stored) or _NUMBER.fullmatch(stored, payload_start, payload_stop) is not None
 
 
 def _is_only_tombstone(stored: bytes | None, tombstone: bytes) -> bool:
-    """Whether a record has no value, and nothing that is newer than a tombstone."""
+    """Return True if a record has only tombstones, none of which is newer than ``tombstone``."""
     if stored is None:
         return False
     return stored == tombstone or (

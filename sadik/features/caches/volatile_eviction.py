@@ -58,8 +58,10 @@ async def confirmed_tombstones(
             # This run has read the local records without yielding, so no update can have come between the
             # check of their TTL and these tombstones.
             if not unconfirmed or copies.read_rounds == _READS_MAX:
-                now = core.store.timestamp_above(bucket.flushed_at)
-                return [_delete(record, now) for record in records if record not in unconfirmed]
+                # Take the timestamp only now. The reads have advanced this node's hybrid clock above the
+                # elements that only other replicas have (``learn_timestamps`` in ``_evictable``).
+                fresh = core.store.timestamp_above(bucket.flushed_at)
+                return [_delete(record, fresh) for record in records if record not in unconfirmed]
             copies.read_rounds += 1
             answered.clear()
             replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), is_update=True)
@@ -71,20 +73,23 @@ async def confirmed_tombstones(
 
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
     """Return True if ``node`` was demoted, and one of these keys now has another coordinator."""
+    # ``single`` asks for the one coordinator of a key's updates, as ``ONE_NODE`` does in a transaction.
     return node in core.batches.routes.for_bucket(bucket).inputs.demoted and any(
         core.routing.route(bucket.name, key_of(name), single=True) != node for _, name, _ in items
     )
 
 
 def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
-    """Return the read quorum: N - W + 1 primaries if that many are up, and at least a majority.
+    """Return the read quorum: N - W + 1 primaries, or fewer while nodes are down, but a majority.
 
-    Any N - W + 1 primaries include one that has stored the latest acknowledged PERSIST or EXPIRE.
+    Any N - W + 1 primaries include one that has stored the latest acknowledged PERSIST or EXPIRE. If W is a
+    majority, so does any majority. With a lower W the larger read is a best effort: one quorum serves keys of
+    all partitions, so it allows for each node that is down, even one that is no replica of these keys.
     """
     n = core.routing.effective_n(bucket.name)
-    skippable = max(
-        quorum_sizes_of(bucket.properties, None, n).acknowledged_min - 1, core.batches.view.up.count(False)
-    )
+    w = quorum_sizes_of(bucket.properties, None, n).acknowledged_min
+    down_count = core.batches.view.up.count(False)
+    skippable = max(w - 1, down_count)
     count = max(n // 2 + 1, n - skippable)
     return RequestOptions(r=count, pr=count)
 
@@ -95,8 +100,9 @@ def _evictable(
     """Return the records of the keys that this node coordinates, and that have no value without TTL."""
     bucket, records = transaction.bucket, []
     for key in keys:
-        # ``Unread`` has marked the record for the caller's next ``ask``. After any other error, such as an
-        # unreadable record, the key is simply not evicted.
+        # After an error the key is not evicted. ``Unread`` means that its quorum read has failed in an
+        # earlier round. A key that has yet to be read raises nothing: it is returned, and is listed as
+        # unconfirmed in the transaction, which the caller checks.
         with suppress(Unread, SadikError):
             # ``ONE_NODE`` asks for the coordinator of the key's updates. None means that it is this node.
             if replication.route(bucket, key, ONE_NODE, DEFAULT, is_forwarded=False) is not None:
@@ -113,13 +119,13 @@ def _evictable(
     return records
 
 
-def _delete(record: Record, now: int) -> Item:
+def _delete(record: Record, fresh: int) -> Item:
     """Return the tombstone for a record.
 
-    Only the tombstone of a collection needs a current timestamp. Others get the lowest one possible, so that
-    they lose to any concurrent write.
+    Only the tombstone of a collection needs the ``fresh`` timestamp. Others get the lowest one possible, so
+    that they lose to any concurrent write.
     """
-    timestamp_min = now if record.kind else 0
+    timestamp_min = fresh if record.kind else 0
     return (
         record.digest,
         record.name,

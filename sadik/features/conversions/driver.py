@@ -1,7 +1,7 @@
 """The conversion protocol, as run by its coordinator, which is called the *driver*.
 
 Purpose: a conversion changes a bucket's key placement or consistency mode while it is in use, or removes the
-bucket. Either change gives the keys new digests, so the members build a *staged copy* of the bucket while
+bucket. The first two give the keys new digests, so the members build a *staged copy* of the bucket while
 clients write. A short pause follows, for the last changes and a two-phase commit.
 
 Messages: the driver sends all members CONVERT steps (``messages.py``), which ``participant.py`` executes. It
@@ -14,7 +14,7 @@ States: the phase is stored in the bucket's metadata (``Conversion``). ``service
 phase     steps                  what happens                                   who may cancel
 COPYING   STAGE, COPY, CATCH_UP  members copy the keys; clients continue        an operator, or any member
 PAUSED    SEAL, FINISH           requests drain; the last changes are sent      any member
-PREPARED  PREPARE                the copy is on all disks                       the driver
+PREPARED  PREPARE                members make the complete copy durable         the driver
 FILLING                          without a copy: the driver changes the bucket  no one
 SWITCHED                         with a copy: the copy has become the bucket    no one
 OVER                             the conversion has ended or was cancelled
@@ -28,6 +28,20 @@ Invariants:
 An empty bucket needs no copy, and neither does a removal. They go through PAUSED, PREPARED, FILLING and OVER,
 without any steps. Only these two can proceed while members are down. Such a member may have *late writes*,
 which no other node has, and saves them when it returns (``late_writes.py``).
+
+A bucket's *generation* is an input to its digests. The kind of conversion decides whether it rises by one,
+and what becomes of ``Conversion.missed``:
+
+kind                     the new generation is in  ``missed``
+copy                     ``generation``            inherited
+empty, members absent    ``next_generation``       inherited, and extended to the new generation
+removal, members absent  ``next_generation``       inherited
+no copy, no one absent   (it does not rise)        inherited
+
+``missed`` holds the first and last generation of an unbroken series of the second kind, the latest flush
+timestamp before any of them, and their absent members. A returning member keeps its late writes only if both
+its own generation and the current one lie in that series. A copy or a removal takes the generation beyond it,
+and so has them discarded.
 
 Older releases converted a bucket by moving its keys to a hidden *spare* bucket, and then, in FILLING, back
 into the emptied original. If an upgrade interrupts that, only the spare has all keys (``are_keys_in_spare``).
@@ -93,7 +107,7 @@ PAUSED_MS: Final = 10_000
 _SEND_WEIGHT: Final = 2
 """Sending a record takes about this many times as long as comparing it."""
 _HINTS_ROUNDS: Final = 40
-"""How often the driver polls for undelivered hints before it gives up. It polls less while clients wait."""
+"""The number of polls for undelivered hints before the driver gives up; fewer while clients wait."""
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
 _ELECTION_MS: Final = 10_000
@@ -135,7 +149,8 @@ class ConversionDriver:
         Args:
             target_json: The new properties; empty for a removal.
             changed: The names of the properties that the operator has set. The others keep the values that
-                they have at the switch, so a concurrent change of those is not undone.
+                they have at the switch, so a concurrent change of those is not undone. Only a removal names
+                none, because any other conversion changes the placement or the consistency mode.
         """
         try:
             conversion = await self._run_to_commit_point(name, target_json, changed)
@@ -159,7 +174,7 @@ class ConversionDriver:
         while True:
             absent = self.skippable_members(name, removes=removes)
             # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
-            replies = await self._pauses.hold(name, self.members_or_raise(but=absent))
+            replies = await self._pauses.hold(name, self.require_members_up(excluding=absent))
             if self._buckets.get(name).is_converting:
                 raise being_converted(name)
             # Once an attempt has found keys, all later ones copy.
@@ -200,17 +215,18 @@ class ConversionDriver:
             # even if that came from a faster clock.
             stamp=max(self._store.timestamp_above(0), previous.stamp + 1 if previous else 0),
             phase=ConversionPhase.PAUSED,
+            # A member raises this when it replaces a driver that has left (`service.py`), so that it wins in
+            # gossip within the same phase. It is unrelated to the takeover of a key's coordinator.
             takeovers=0,
             driver=self._me,
             has_spare=has_spare,
             target=target_json,
-            # `missed` lists the conversions that went ahead without some members. It is inherited, because
-            # a member may miss several, and sees only the latest state when it returns.
+            # A member may miss several conversions, and sees only the latest state when it returns.
             missed=previous.missed if previous else MissedConversions(),
             named=changed,
         )
         if copies:
-            self.members_or_raise()
+            self.require_members_up()
             return replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         if absent:
             # The generation rises although nothing is copied, so that replicas reject what the absent members
@@ -224,7 +240,7 @@ class ConversionDriver:
         Raises:
             _Outdated: The caller should make another attempt, with a copy.
         """
-        copies = conversion.phase == ConversionPhase.COPYING
+        copies = conversion.has_copy
         self._buckets.convert(name, conversion)
         flushed_at = source_of(self._buckets, name).flushed_at
         try:
@@ -255,8 +271,7 @@ class ConversionDriver:
         if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket was written to during the conversion and is no longer empty")
         bucket, missed = self._buckets.get(name), conversion.missed
-        # An absent member keeps its late writes only if `missed` covers all generations that it has missed.
-        # A removal does not extend it, so that they are discarded.
+        # A removal, which has no target, does not extend `missed`, so that late writes are discarded.
         if conversion.target and conversion.absent:
             missed = missed.extended(bucket.generation, bucket.flushed_at, conversion.absent)
         return self._advance(name, conversion, ConversionPhase.FILLING, missed=missed)
@@ -283,7 +298,7 @@ class ConversionDriver:
 
         # PAUSED: stop the clients' requests, and send the last changes. The hold comes first, so that
         # multi-step commands can finish.
-        await self._pauses.hold(name, self.members_or_raise())
+        await self._pauses.hold(name, self.require_members_up())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
         await self._wait_for_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
@@ -370,16 +385,16 @@ class ConversionDriver:
         The driver may have continued without this node. In that case the other members report a later phase,
         and nothing is cancelled.
         """
-        others = self._members.present() - {conversion.driver, self._me}
+        others = self._all_members() - {conversion.driver, self._me}
         # A node that has just joined, and is not in the layout yet (`me` is negative), may only lack its link
         # to the driver. It waits unless the driver has left the cluster.
-        if self._members.view.me >= 0 or conversion.driver not in self._members.present():
+        if self._members.view.me >= 0 or conversion.driver not in self._all_members():
             await self._pauses.sync_metadata(name, others)
             if self.conversion_of(name) == conversion:
                 self._buckets.convert(name, conversion.cancelled())
 
     async def resume(self, name: bytes, conversion: Conversion) -> None:
-        """End a conversion that this node drives, after a failure, a restart or a takeover.
+        """End a conversion that this node drives, after a failure, a restart or a change of driver.
 
         - PREPARED: cancel it.
         - FILLING with the keys in the spare: copy them back, in a new conversion.
@@ -411,6 +426,7 @@ class ConversionDriver:
 
     async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
+        # For the registry, a `generation` or `flushed_at` of None keeps the current value.
         generation = conversion.next_generation if conversion.absent else None
         if (target := conversion.properties) is not None:
             # A strongly consistent bucket has no flush timestamp. The registry resets it on a change of
@@ -432,7 +448,8 @@ class ConversionDriver:
     async def _empty_for_removal(self, name: bytes, conversion: Conversion) -> None:
         bucket = self._buckets.get(name)
         if bucket.is_strong:
-            # All replicas must drop their records before any replica starts afresh.
+            # Leaving the strong mode makes a replica drop its records. All must have done so before the
+            # bucket is removed, after which clients may write to it again.
             eventual = replace(bucket.properties, consistent=False)
             self._buckets.set_properties(name, eventual, self._store.timestamp_above(0))
         replies = await self._propose_phase(name, conversion)
@@ -461,6 +478,10 @@ class ConversionDriver:
         assert conversion is not None, "the bucket was never converted"
         return conversion
 
+    def _all_members(self) -> set[NodeId]:
+        """Return the members that have not left the cluster, including the absent ones."""
+        return self._members.present()
+
     def skippable_members(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
         """Return the members that are down, if a change without a copy can do without them; else ``()``."""
         members, bucket = self._members, self._buckets.get(name)
@@ -469,7 +490,7 @@ class ConversionDriver:
             return ()
         # `node_of` counts the processes of a multi-process node once.
         down_count = len({node_of(member) for member in absent})
-        node_count = len({node_of(member) for member in members.present()})
+        node_count = len({node_of(member) for member in self._all_members()})
         targets = members.view.targets(bucket.properties.n, name)
         has_node_majority = 2 * down_count < node_count
         has_majority_in_each_partition = 2 * targets.live_primaries.min() > targets.n
@@ -479,9 +500,9 @@ class ConversionDriver:
         may_hide_writes = down_count >= quorum_sizes_of(bucket.properties, None, targets.n).acknowledged_min
         return absent if removes or not may_hide_writes else ()
 
-    def members_or_raise(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
-        """Return all members except ``but``, as any may have clients. ``Unavailable`` if one is down."""
-        members = self._members.present().difference(but) | {self._me}
+    def require_members_up(self, excluding: tuple[NodeId, ...] = ()) -> set[NodeId]:
+        """Return all but the excluded members, as any may have clients. ``Unavailable`` if one is down."""
+        members = self._all_members().difference(excluding) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
             advice = absence_advice(down, self._members.view.layout.names)
             raise Unavailable(
@@ -505,15 +526,13 @@ class ConversionDriver:
 
     async def _propose_phase(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
-        replies = await self._pauses.sync_metadata(name, self.members_or_raise(but=conversion.absent))
+        replies = await self._pauses.sync_metadata(name, self.require_members_up(excluding=conversion.absent))
         self._check_unchanged(name, conversion)
         return replies
 
     async def announce(self, name: bytes) -> None:
         """Send the phase to the nodes that are up. Gossip reaches any node that does not reply."""
-        nodes = [
-            node for node in self._members.present() | {self._me} if node == self._me or self._is_up(node)
-        ]
+        nodes = [node for node in self._all_members() | {self._me} if node == self._me or self._is_up(node)]
         try:
             await self._pauses.sync_metadata(name, nodes)
         except Unavailable as error:

@@ -6,7 +6,10 @@ under their new digests. Hinted handoff then delivers them, and tombstone purgin
 for that.
 
 A strongly consistent bucket cannot merge them. Its clients may have read those keys as missing, and it keeps
-no tombstones to show which ones they have deleted. Its late writes go to a separate bucket for the operator.
+no tombstones to show which ones they have deleted. Its late writes go to a separate *late
+bucket*, which is hidden from clients by the prefix of spare buckets. ``sadik doctor`` reports it
+(``conversion_findings`` in ``api/overview/buckets.py``). The operator then exports and removes it, which are
+the only two requests that ``api/http/application.py`` allows for such a name.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from sadik.node.ranges import LAST_DIGEST
 log = logging.getLogger("sadik.buckets")
 
 LATE_PREFIX: Final = SPARE_PREFIX + b"late."
-"""The name prefix of the buckets that hold the late writes of strongly consistent ones."""
+"""A late bucket is named ``<prefix><bucket>.<actor>``. ``conversion_findings`` parses that name."""
 _NAME_BYTES_MAX: Final = 200
 _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -44,10 +47,9 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     if before.is_strong or after.conversion is None:
         return
     missed = after.conversion.missed
-    # The generations from `first` to `last` were reached by converting an empty bucket while members were
-    # absent. All generations that this node skips must lie in that range. Any other one came from a copy,
-    # which includes the writes of all members, or from a removal, whose keys must stay gone.
-    if not missed.first <= before.generation < after.generation <= missed.last:
+    # Each conversion that this node has skipped must be one of an empty bucket with absent members. Any other
+    # was a copy, which includes the writes of all members, or a removal, whose keys must stay gone.
+    if not missed.covers(before.generation, after.generation):
         return
     # A flush during the absence discards the late writes. `missed` remembers it even if the bucket has
     # become strongly consistent since, which resets its own flush timestamp to 0.
@@ -109,11 +111,16 @@ def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
     # The name must be new, because the removal of an earlier bucket would hide these records. The actor makes
     # it so, as `save_late_writes` draws another one after each bucket.
     late = core.buckets.for_merge(b"%b%b.%x" % (LATE_PREFIX, bucket.name[:_NAME_BYTES_MAX], core.store.actor))
-    # A new bucket has `stamp` 0, which stands for the default properties. 1 is the lowest timestamp of a
-    # change, so the later pages leave the bucket as it is.
+    # A new bucket has `stamp` 0, which stands for the default properties. Set N only once, with the first
+    # page.
     if not late.stamp:
-        timestamps = late.timestamps.with_change(["n"], 1)
-        core.buckets.update(late, properties=BucketProperties(n=bucket.n), stamp=1, timestamps=timestamps)
+        # The lowest timestamp of a change. The bucket's `stamp` must rise with it, or gossip would not
+        # notice.
+        lowest = 1
+        timestamps = late.timestamps.with_change(["n"], lowest)
+        core.buckets.update(
+            late, properties=BucketProperties(n=bucket.n), stamp=lowest, timestamps=timestamps
+        )
     return late
 
 

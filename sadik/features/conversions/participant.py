@@ -2,7 +2,7 @@
 
 The *source* is the bucket as it is. The *staged copy* has the digests of the bucket's next generation, and
 its own storage spaces. So no read, repair or garbage collection sees it before the switch. The list of
-changed records is kept only in memory, so a restart cancels the conversion.
+changed records is kept only in memory, so a restart before PREPARE cancels the conversion.
 
 The driver (``driver.py``) sends these steps in this order, each when all members have answered the last:
 
@@ -175,8 +175,8 @@ class ConversionParticipant:
             return ConvertReply()
         if step.action == Action.STAGE:
             self._check_layout(step)
-            # Persist the new space first: after a power cut, records in an unknown space look like flushed
-            # ones.
+            # Persist the new space first: after a power cut, records in an unknown space look like the result
+            # of a lost flush, and the bucket would move to them.
             await self._sync.on_disk(self._stage(name, conversion_id=request.stamp))
         copy = self._copy_of(request)
         sender = copy.sender
@@ -319,11 +319,12 @@ def _store_staged(
     """Write to the staged copy of a bucket. ``timestamp`` is the greatest timestamp in the batch.
 
     This bypasses the store's write path (``node/data/batch_store.py``), because the Merkle trees, the change
-    listeners and the cached collections must not see the copy. It keeps the rest of what that path does: the
-    three upper bounds of stored timestamps, and the schedule of expiry.
+    listeners and the cached collections must not see the copy. For an eventually consistent target it
+    keeps the rest of what that path does: the three upper bounds of stored timestamps, and the schedule of
+    expiry. The leaders of a strongly consistent one get its greatest timestamp with PREPARE instead.
     """
     if target.is_strong:
-        # The engine requires that the keys of a strongly consistent bucket are written only in steps.
+        # The engine requires that the keys of a strongly consistent bucket are written only by `write_step`.
         store.ticket_last = store.engine.write_step(batch, removed, ())
     elif batch is None:
         store.ticket_last = store.engine.remove_many(removed)

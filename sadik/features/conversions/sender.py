@@ -13,8 +13,9 @@ former replica  no replica any longer  to the sender: all its leftover records, 
 The last two roles exist because a replica of an eventually consistent bucket may lack writes. The sender
 merges what they send into its own records, and so tracks the result as a change.
 
-Invariant: a new replica gets the states of a record in the order in which the sender has read them. It
-overwrites its record without merging, so it ends up with exactly the sender's state. The order holds because:
+Invariant: a new replica gets the states of a record, and the checks of it, in the order in which the sender
+has read them. It overwrites its record without merging, so it ends up with exactly the sender's state. The
+order holds because:
 
 - there is no ``await`` between reading a record and ``_Window.add``;
 - tasks start in the order of their creation, across both windows, and send before their first ``await``;
@@ -135,7 +136,7 @@ class CopySender:
             partition for partition in self._source_partitions if self._old_replicas[partition, 0] == view.me
         ]
         self.sent = self.checked = self.timestamp_max = 0
-        self._loses_siblings = target.is_strong and not source.is_strong
+        self._becomes_strong = target.is_strong and not source.is_strong
         self._resolve = partial(store.buckets.resolvers.try_resolve, source)
         # Both passes must choose the same sibling, so they use the same time for expiry.
         self._now_ms = store.clock.wall_ms()
@@ -162,7 +163,16 @@ class CopySender:
             self._is_tracking = False
             self._store.changes.track(self._source.name, None)
 
-    # The steps of the driver. Each raises the first error of any work so far.
+    # The steps of the driver. It begins each only when all nodes have finished the one before:
+    #
+    # step      method                  afterwards, on all nodes
+    # COPY      copy, until it is True  all pages are sent and verified
+    # CATCH_UP  catch_up, repeatedly    few changes are unsent
+    # SEAL      catch_up                no command writes, and the senders have merged all pushes
+    # FINISH    catch_up(is_last=True)  the copy equals the source
+    #
+    # Both methods raise the error of a failed background task. A failed call for a change may go unnoticed
+    # until `catch_up`, which waits for all of them.
 
     async def copy(self, timeout_s: float) -> bool:
         """Work on the pages. Returns False if they need more time."""
@@ -177,7 +187,12 @@ class CopySender:
         return bool(done)
 
     async def catch_up(self, *, is_last: bool = False) -> None:
-        """Send the records that have changed so far. The last call leaves the copy as of one moment."""
+        """Send the records that have changed so far.
+
+        Args:
+            is_last: Send until none is left, and stop tracking. All nodes must have finished SEAL, because a
+                push that arrived after this would reach the source, but not the copy.
+        """
         async with self._sending:
             await self._send_changes()
             while is_last and self._changed:
@@ -280,6 +295,7 @@ class CopySender:
             after, _ = fetch.ranges[0]
             if reply.last and reply.last <= after:
                 raise ProtocolError("invalid page of records in a conversion: the cursor did not advance")
+            # An empty page is an empty packet (`join_sets`), so a batch has at least one record.
             if reply.packet:
                 batch, _, _, _ = packets.decode_sets([reply.packet])
                 self._store.merge(batch)
@@ -290,7 +306,11 @@ class CopySender:
             fetch = Fetch(remaining, known=b"")
 
     def _check_page(self, page: PackedScan, ranges: Ranges) -> int:
-        """Have the new replicas verify a page, except for the records whose changes are still unsent."""
+        """Have the new replicas verify a page, except for the records whose changes are still unsent.
+
+        A change that has left ``_changed`` is already in ``_change_calls``, so by the module's invariant it
+        arrives before this check. A change after the page was read arrives after it.
+        """
         self.checked += page.taken
         if self._changed and not self._changed.keys().isdisjoint(pages.split_digests(page.digests)):
             page = pages.page_of(
@@ -364,7 +384,7 @@ class CopySender:
 
     def _send_items(self, items: list[Item]) -> None:
         """Send changed records to the new replicas. An empty version set becomes a removal."""
-        if self._loses_siblings:
+        if self._becomes_strong:
             flushed_at, now_ms = self._source.flushed_at, self._now_ms
             items = [
                 (
@@ -384,7 +404,7 @@ class CopySender:
 
     def _converted(self, page: PackedScan) -> PackedScan:
         """Return a page as the staged copy stores it, with new digests and any siblings resolved."""
-        if self._loses_siblings:
+        if self._becomes_strong:
             page = page_in_strong_form(page, self._source.flushed_at, self._now_ms, self._resolve)
         return self._placed(page)
 

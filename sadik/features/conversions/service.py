@@ -6,12 +6,16 @@ of a conversion. ``driver.py`` describes the protocol and its phases. A node run
 The phase is part of the bucket's metadata, so it survives restarts. Once per second, each node examines the
 unfinished conversions for which it has no task (``_resume``):
 
-phase            this node is the driver  the driver is down   the driver has left the cluster
-COPYING, PAUSED  cancel                   cancel (see below)   cancel (see below)
-PREPARED         cancel                   wait                 the member with the lowest name takes over
-FILLING          finish                   wait                 the member with the lowest name takes over
-SWITCHED         finish                   finish               finish
-OVER             remove a leftover spare  nothing              nothing
+phase               this node is the driver  the driver is down  the driver has left the cluster
+COPYING, PAUSED     cancel                   cancel (see below)  cancel (see below)
+PREPARED            cancel                   wait                the lowest member name becomes the driver
+FILLING             finish                   wait                the lowest member name becomes the driver
+SWITCHED, no copy   finish                   wait                the lowest member name becomes the driver
+SWITCHED to a copy  finish                   finish              finish
+OVER                remove a leftover spare  nothing             nothing
+
+Only an older release leaves a conversion in SWITCHED without a copy. ``Conversion.is_switching`` is the other
+row of that phase.
 
 A member cancels at once only if the driver cannot have switched without it. One that has joined since the
 copy began asks the others first, and one that the conversion has left out as absent never cancels.
@@ -23,7 +27,8 @@ any member can announce.
 
 A *spare* is a hidden bucket in which older releases kept the keys during a conversion. If an upgrade has
 interrupted one, the driver copies the keys back from the spare (``driver.py``). Writes then wait even in
-COPYING.
+COPYING. Cancelling that copy leads to FILLING instead of OVER (``Conversion.cancelled``), where the driver
+begins it again. So OVER, which removes the spare, is reached only once the bucket has all keys.
 """
 
 from __future__ import annotations
@@ -45,7 +50,6 @@ from sadik.features.conversions.driver import NO_PROGRESS, PAUSED_MS, Conversion
 from sadik.features.conversions.messages import Action, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
@@ -129,7 +133,7 @@ class Conversions(Feature):
         if self._buckets.get(name).is_converting:
             raise being_converted(name)
         try:
-            self._driver.members_or_raise(but=self._driver.skippable_members(name, removes=removes))
+            self._driver.require_members_up(excluding=self._driver.skippable_members(name, removes=removes))
         except Unavailable as error:
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
@@ -174,7 +178,7 @@ class Conversions(Feature):
     def _cancel_here(self, name: bytes) -> None:
         """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
-        # Keys that are in the spare must be copied back, so that copy cannot be cancelled either.
+        # Keys that are in the spare must be copied back, so a cancellation would only repeat that copy.
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.are_keys_in_spare:
             raise InvalidRequest("cannot cancel the conversion: the copy phase has already finished")
         self._buckets.convert(name, conversion.cancelled())
@@ -188,7 +192,7 @@ class Conversions(Feature):
 
     async def remove_unused(self, spare: bytes) -> None:
         """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
-        self._driver.members_or_raise()
+        self._driver.require_members_up()
         # This raises if a conversion has paused the bucket that the spare belongs to, and so may still need
         # its keys.
         with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
@@ -213,31 +217,30 @@ class Conversions(Feature):
                     self.blocked_reasons[name] = str(error)
 
     def _resume(self, name: bytes) -> None:
-        """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
+        """Decide what this node does about an unfinished conversion, by the table at the top."""
         conversion = self._driver.conversion_of(name)
         is_driver = conversion.driver == self._me
-        if conversion.phase == ConversionPhase.OVER:
-            self.blocked_reasons.pop(name, None)
-            spare = self._buckets.get(spare_of(name))
-            if is_driver and spare.stored and not spare.is_removed:
-                self._spawn(name, self._driver.remove_spare(spare.name))
-            else:
-                del self._unfinished[name]
-        elif conversion.phase <= ConversionPhase.PAUSED:
-            if is_driver:
-                self._buckets.convert(name, conversion.cancelled())
-            elif not self._is_up(conversion.driver):
-                self._cancel_without_driver(name, conversion)
-        elif is_driver:
-            self._spawn(name, self._driver.resume(name, conversion))
-        # `is_switching` is SWITCHED with a staged copy. An older release's SWITCHED needs a driver.
-        elif conversion.is_switching and not self._is_up(conversion.driver):
-            self._spawn(name, self._driver.announce_outcome(name, conversion))
-        elif conversion.driver not in self._members.present() and self._successor(conversion) == self._me:
-            # The higher `takeovers` makes the new driver win in gossip.
-            self._buckets.convert(
-                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
-            )
+        match conversion.phase:
+            case ConversionPhase.COPYING | ConversionPhase.PAUSED:
+                if is_driver:
+                    self._buckets.convert(name, conversion.cancelled())
+                elif not self._is_up(conversion.driver):
+                    self._cancel_without_driver(name, conversion)
+            case ConversionPhase.PREPARED | ConversionPhase.FILLING | ConversionPhase.SWITCHED:
+                if is_driver:
+                    # This cancels in PREPARED, and finishes in the other two phases.
+                    self._spawn(name, self._driver.resume(name, conversion))
+                elif conversion.is_switching and not self._is_up(conversion.driver):
+                    self._spawn(name, self._driver.announce_outcome(name, conversion))
+                else:
+                    self._replace_departed_driver(name, conversion)
+            case ConversionPhase.OVER:
+                self.blocked_reasons.pop(name, None)
+                spare = self._buckets.get(spare_of(name))
+                if is_driver and spare.stored and not spare.is_removed:
+                    self._spawn(name, self._driver.remove_spare(spare.name))
+                else:
+                    del self._unfinished[name]
 
     def _cancel_without_driver(self, name: bytes, conversion: Conversion) -> None:
         """Cancel a conversion in COPYING or PAUSED whose driver is down, unless the driver may have switched.
@@ -247,18 +250,25 @@ class Conversions(Feature):
         if self._me in conversion.absent:
             return
         # Without a copy, the driver asks all members. With one, it asks only those that have staged it.
-        has_copy = conversion.generation != 0
-        driver_needs_this_node = not has_copy or self._buckets.get(name).has_staged(conversion.stamp)
+        driver_needs_this_node = not conversion.has_copy or self._buckets.get(name).has_staged(
+            conversion.stamp
+        )
         if driver_needs_this_node:
             self._buckets.convert(name, conversion.cancelled())
         else:
             self._spawn(name, self._driver.cancel_orphan(name, conversion))
 
-    def _successor(self, conversion: Conversion) -> NodeId | None:
-        """Return the member that replaces a driver which has left. It prefers one that has taken part."""
+    def _replace_departed_driver(self, name: bytes, conversion: Conversion) -> None:
+        """Become the driver if it has left the cluster, and this node is its successor."""
+        # `present` includes the members that are down, so all nodes choose the same successor.
         members = self._members.present()
         participants = members - set(conversion.absent)
-        return min(participants or members, default=None)
+        successor = min(participants or members, default=None)
+        if conversion.driver not in members and successor == self._me:
+            # `takeovers` counts the changes of driver. The higher count wins in gossip.
+            self._buckets.convert(
+                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
+            )
 
     def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._tasks[name] = asyncio.get_running_loop().create_task(work)

@@ -2,8 +2,8 @@
 
 A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.flushed_at``), which
 hides every value at or below it. A node that writes above the flush timestamp before it has learned of it
-would build on flushed data. So the flushing node runs four rounds of ``TruncateRequest`` (``messages.py``)
-with all reachable nodes:
+would build on flushed data: an INCR would return the flushed number plus one. So the flushing node runs four
+rounds of ``TruncateRequest`` (``messages.py``) with all reachable nodes:
 
 1. Hold: each node pauses its clients' writes to the bucket, and waits for those in flight. The pause is a
    lease, which expires if the flushing node fails.
@@ -16,7 +16,9 @@ with all reachable nodes:
 4. Release: each node resumes writes.
 
 Invariant: every write that was acknowledged before the flush began is hidden, and no write that begins after
-its reply is.
+its reply is. The query gives the first half. The second holds because a node gives each write a timestamp
+above its bucket's flush timestamp, or else fails it (``node/data/records.py``). Neither half needs the holds,
+which affect only the writes that are concurrent with the flush.
 
 A flush needs a majority of the primaries of every partition. A node that is reachable only through another
 node gets its requests relayed.
@@ -35,7 +37,7 @@ from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.errors import NOTHING_DONE, QuorumMissed, SadikError, Unavailable, cause_of
-from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
+from sadik.features.keyspace.messages import FlushRound, TruncateReply, TruncateRequest
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership
@@ -100,8 +102,8 @@ class BucketFlusher:
     async def flush(self, name: bytes) -> None:
         """Hide everything that is in a bucket now, on every live node, before this returns.
 
-        A flush is O(1), except in the first moments after a restart. Nodes that are down learn of it before
-        they serve again.
+        A flush is O(1), except in the first moments after a restart. A node that is down gets the flush
+        timestamp with the bucket's metadata, from the gossip that must precede its counting as up.
 
         Raises:
             ClockError: No timestamp can be issued above all stored ones, because a wall clock went back.
@@ -130,9 +132,8 @@ class BucketFlusher:
                     continue
                 all_replies(outcomes, _no_answer)
                 # After a slow reply, the first holds might expire before the flush timestamp arrives. So
-                # repeat the round in that case. After the last attempt the flush goes ahead: the invariant
-                # does not depend on the holds, which only keep concurrent writes from building on flushed
-                # data.
+                # repeat the round in that case. After the last attempt the flush goes ahead, because the
+                # invariant does not depend on the holds.
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
                     break
             self.check_quorum(name)
@@ -166,30 +167,43 @@ class BucketFlusher:
         asked_ns = store.clock.monotonic_ns()
         replies = all_replies(await self._ask(others, TruncateRequest.query(name)), _no_answer)
         local_reply = TruncateReply(await self._highest_timestamp(name), store.hybrid.limit())
-        # Timestamps from a clock that was too far ahead must not advance this node's clock. They are left out
-        # here, and raise the flush timestamp further down. An older release reports the limit 0, for none.
-        reported = [(reply.stamp, reply.limit or TIMESTAMP_MAX) for reply in (local_reply, *replies.values())]
-        flushed_at = store.timestamp_above(
-            max((timestamp for timestamp, limit in reported if timestamp <= limit), default=0)
-        )
-        # A node's `limit` is the highest timestamp that it accepts. It rises with that node's clock, so add
-        # the time since the query.
-        elapsed = timestamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
-        for node, reply in replies.items():
-            # That node could not write until its clock has reached the flush timestamp.
-            if reply.limit and flushed_at > reply.limit + elapsed:
-                raise Unavailable(
-                    f"the clocks of node {self._me} and node {node} are too far apart; {NOTHING_DONE}"
-                )
-        flushed_at = max(flushed_at, *(timestamp + 1 for timestamp, _ in reported))
+        flushed_at = self._choose_flush_timestamp(local_reply, replies, asked_ns)
         if others:
             # Include the nodes that have connected since the query.
             await self._send_flush_timestamp(
                 sorted({*others, *self._members.linked()}), TruncateRequest.apply(name, flushed_at)
             )
         else:
+            # No other node writes, so no value is newer, and `truncate` may discard the bucket's whole space.
             store.ticket_last = self._buckets.truncate(name, flushed_at)
             await self._sync.durable(store.ticket_last)
+
+    def _choose_flush_timestamp(
+        self, local_reply: TruncateReply, replies: dict[NodeId, TruncateReply], asked_ns: int
+    ) -> int:
+        """Return a timestamp above all that the query has reported. Raises like ``flush``.
+
+        A node's ``limit`` is the highest timestamp that its clock accepts. An older release reports 0 for
+        none. The result could exceed a limit for two reasons:
+
+        - The nodes' clocks are too far apart now. The flush is refused, and the operator can correct them.
+        - A node stores a timestamp beyond its own limit, from a clock that *was* too far ahead. The flush
+          must hide that value too, so it goes ahead. Such a flush timestamp advances no clock, and so affects
+          no other bucket.
+        """
+        store = self._store
+        reported = [(reply.stamp, reply.limit or TIMESTAMP_MAX) for reply in (local_reply, *replies.values())]
+        within_limits = [timestamp for timestamp, limit in reported if timestamp <= limit]
+        fresh = store.timestamp_above(max(within_limits, default=0))
+        # A limit rises with its node's clock, so add the time since the query.
+        elapsed = timestamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
+        for node, reply in replies.items():
+            # That node would be unable to write until its clock has reached the flush timestamp.
+            if reply.limit and fresh > reply.limit + elapsed:
+                raise Unavailable(
+                    f"the clocks of node {self._me} and node {node} are too far apart; {NOTHING_DONE}"
+                )
+        return max(fresh, *(timestamp + 1 for timestamp, _ in reported))
 
     async def _send_flush_timestamp(self, others: list[NodeId], request: TruncateRequest) -> None:
         """Run the apply round: have the other nodes and then this one store the flush timestamp."""
@@ -215,18 +229,23 @@ class BucketFlusher:
         return outcomes
 
     async def _highest_timestamp(self, name: bytes) -> int:
-        """An upper bound of the timestamps that this node has in a bucket."""
+        """Return an upper bound of the timestamps that this node has in a bucket.
+
+        ``bound.at_start`` bounds all that it has stored before its start (``node/data/timestamp_bound.py``).
+        ``Bucket.newest`` bounds what it has stored since, even timestamps too high to advance its clock.
+        """
         store = self._store
-        # `at_start` is the stored bound of all timestamps from before this start.
-        if store.timestamp_above(0) <= store.bound.at_start:
+        fresh = store.timestamp_above(0)
+        if fresh <= store.bound.at_start:
             # An earlier run of this node may have issued higher timestamps, if it has just restarted or the
             # wall clock went back. So scan the stored timestamps. Jumping ahead to the bound instead would
-            # drive the hybrid clock away from the wall clock.
+            # drive the hybrid clock away from the wall clock. The scan covers this run's values too.
             greatest = 0
             for timestamp in highest_timestamps(store.engine, self._buckets.get(name)):
                 greatest = max(greatest, timestamp)
                 await asyncio.sleep(0)
             return max(store.hybrid.last, greatest)
+        # `hybrid.last` is at least `fresh`, and so covers the earlier runs.
         return max(store.hybrid.last, self._buckets.get(name).newest)
 
     async def _answer(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
@@ -234,25 +253,32 @@ class BucketFlusher:
         if request.relay_to:
             return await self._endpoint.call(request.relay_to, replace(request, relay_to=None))
         store, name, timestamp = self._store, request.bucket, request.stamp
-        if request.holds:
-            await self._pauses.hold_here(name, request.holder)
-        elif request.holder:
-            self._pauses.release_here(name, request.holder)
-        elif not timestamp:
-            timestamp = await self._highest_timestamp(name)
-        else:
-            # Later writes of this node must have higher timestamps, or the flush would hide them. A timestamp
-            # beyond the clock's limit does not advance the clock, and applies to this bucket alone.
-            if timestamp <= store.hybrid.limit():
-                store.hybrid.observe(timestamp)
-            # Gossip may have brought the flush timestamp already, without waiting for fsync. There is no
-            # ticket then, so store the bucket again to get one.
-            buckets = self._buckets
-            store.ticket_last = buckets.advance_flushed_at(name, timestamp) or buckets.store(
-                buckets.get(name)
-            )
-            await self._sync.durable(store.ticket_last)
+        match request.round:
+            case FlushRound.HOLD:
+                await self._pauses.hold_here(name, request.holder)
+            case FlushRound.QUERY:
+                timestamp = await self._highest_timestamp(name)
+            case FlushRound.APPLY:
+                await self._apply(name, timestamp)
+            case FlushRound.RELEASE:
+                self._pauses.release_here(name, request.holder)
         return TruncateReply(timestamp, store.hybrid.limit(), tuple(self._members.linked()))
+
+    async def _apply(self, name: bytes, flushed_at: int) -> None:
+        """Store a flush timestamp durably."""
+        store, buckets = self._store, self._buckets
+        # One beyond the limit must not advance the clock (`_choose_flush_timestamp`).
+        if flushed_at <= store.hybrid.limit():
+            store.hybrid.observe(flushed_at)
+        # Unlike `truncate`, this keeps any newer values, which a node may have written after its hold
+        # expired.
+        ticket = buckets.advance_flushed_at(name, flushed_at)
+        if not ticket:
+            # Gossip has brought the flush timestamp already, without waiting for fsync. Store the bucket
+            # again to get a ticket.
+            ticket = buckets.store(buckets.get(name))
+        store.ticket_last = ticket
+        await self._sync.durable(ticket)
 
 
 def _no_answer(node: NodeId, error: SadikError) -> Unavailable:

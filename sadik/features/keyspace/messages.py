@@ -5,6 +5,7 @@ The messages are MessagePack arrays.
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 from sadik.comms.messages import Packed, Unsigned
@@ -36,7 +37,7 @@ class ExplainRequest(Packed, array_like=True, frozen=True):
 class ExplainReply(Packed, array_like=True, frozen=True):
     """A node's record of a key.
 
-    The fields are those of ``ReplicaView``, which calls ``size`` ``bytes``.
+    ``ReplicaView`` describes the fields. There, ``size`` is named ``bytes``.
     """
 
     state: str
@@ -45,6 +46,15 @@ class ExplainReply(Packed, array_like=True, frozen=True):
     size: int
     holds: str = ""
     exact: ReplicaState | None = None
+
+
+class FlushRound(Enum):
+    """The rounds of a flush, in their order. They are not sent: ``TruncateRequest.round`` derives them."""
+
+    HOLD = auto()
+    QUERY = auto()
+    APPLY = auto()
+    RELEASE = auto()
 
 
 class TruncateRequest(Packed, array_like=True, frozen=True):
@@ -65,6 +75,14 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
     holder: str = ""
     holds: bool = False
     relay_to: NodeId | None = None
+
+    @property
+    def round(self) -> FlushRound:
+        if self.holds:
+            return FlushRound.HOLD
+        if self.holder:
+            return FlushRound.RELEASE
+        return FlushRound.APPLY if self.stamp else FlushRound.QUERY
 
     @classmethod
     def hold(cls, bucket: bytes, holder: str) -> TruncateRequest:

@@ -39,7 +39,7 @@ class KeySampler:
         self._entropy = entropy
 
     async def random_key(self, name: bytes) -> bytes | None:
-        """Return a random key, or None if the bucket is empty. Raises as ``BucketLister.page``."""
+        """Return a random key, or None if the bucket is empty. Raises as ``BucketLister.page_at``."""
         bucket = self._buckets.get(name)
         # The first draw has a prefix of 0 bits, and so covers all positions.
         keys = await self._following(bucket, 0, 0)

@@ -93,6 +93,13 @@ class MissedConversions(NamedTuple):
     flushed_at: _Number = 0
     absent: tuple[NodeId, ...] = ()
 
+    def covers(self, generation_before: int, generation_after: int) -> bool:
+        """Return True if only these conversions lie between two generations.
+
+        With ``first`` 3 and ``last`` 5, they are those from 3 to 4 and from 4 to 5.
+        """
+        return self.first <= generation_before < generation_after <= self.last
+
     def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> MissedConversions:
         """Add a conversion from ``generation``. After a copy or a removal, the sequence starts afresh."""
         # Only this method raises `last`. So a different value means that a copy or a removal has raised the
@@ -144,6 +151,11 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     named: tuple[str, ...] = ()
 
     @property
+    def has_copy(self) -> bool:
+        """True if the members build a staged copy; False for an empty bucket or a removal."""
+        return self.generation != 0
+
+    @property
     def are_keys_in_spare(self) -> bool:
         """True if an older version's unfinished conversion has left the keys only in the spare bucket.
 
@@ -159,7 +171,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         is_removal = not self.target
         if not self.has_spare or is_removal:
             return False
-        is_copying_from_spare = bool(self.generation) and self.phase <= ConversionPhase.PREPARED
+        is_copying_from_spare = self.has_copy and self.phase <= ConversionPhase.PREPARED
         return is_copying_from_spare or self.phase == ConversionPhase.FILLING
 
     @property
@@ -170,12 +182,12 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     @property
     def stops_reads(self) -> bool:
         """True if reads must wait, because nodes may disagree on the digests of the keys."""
-        return self.stops_writes and (bool(self.generation) or self.phase == ConversionPhase.FILLING)
+        return self.stops_writes and (self.has_copy or self.phase == ConversionPhase.FILLING)
 
     @property
     def is_switching(self) -> bool:
         """True if the switch to a staged copy is committed, but some members may not know it yet."""
-        return self.phase == ConversionPhase.SWITCHED and bool(self.generation)
+        return self.phase == ConversionPhase.SWITCHED and self.has_copy
 
     def is_ahead_at(self, node: NodeId) -> bool:
         """True if a node may have the new properties a round trip before the others.

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from sadik.errors import InvalidRequest, Unavailable
-from sadik.features.caches.evictor import Evictor, _CacheState
+from sadik.features.caches.escalation import Escalation
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.backup.stories import disk_of, merged_of, restoring_at
@@ -358,10 +358,8 @@ def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
 def test_the_wait_for_a_purge_ends_when_it_succeeds_is_impossible_or_the_cache_has_grown_by_a_fifth(
     has_failed, are_up, excludes, growth, waits, has_given_up
 ):
-    evictor = Evictor.__new__(Evictor)
-    evictor._protocol = Mock(
-        has_failed=has_failed, are_all_replicas_up=are_up, bytes_of=lambda _: 900 + growth
-    )
-    cache = _CacheState(Mock(), Mock(), share=1000, ceiling=950, excludes=excludes, stalled_bytes=900)
-    evictor._update_stall(cache)
-    assert (cache.stalled_bytes > 0, cache.ceiling == 950, cache.has_given_up) == (waits, waits, has_given_up)
+    protocol = Mock(has_failed=has_failed, are_all_replicas_up=are_up, bytes_of=lambda _: 900 + growth)
+    escalation = Escalation(protocol, Mock())
+    escalation.excludes, escalation.stalled_bytes = excludes, 900
+    has_ended = escalation.update(share=1000)
+    assert (escalation.is_stalled, not has_ended, escalation.has_given_up) == (waits, waits, has_given_up)

@@ -62,7 +62,7 @@ def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
             assert not (one.node("n3").evictor.evicted.total())
             assert not (one.node("n3").buckets.paused)
             assert not (cache.was_emptied())
-            assert not (one.node("n1").evictor._caches[BUCKET].excludes)
+            assert not (one.node("n1").evictor._caches[BUCKET].escalation.excludes)
 
     run(scenario())
 

@@ -38,7 +38,7 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             node.anti_entropy.note_gap(BUCKET)
             with pytest.raises(Unavailable, match="cannot exclude"):
                 exclusions.check(exclusion)
-            assert one.node("n3").evictor.exclusions.absent() == ""
+            assert one.node("n3").evictor.exclusions.absent_node() == ""
 
     run(scenario())
 

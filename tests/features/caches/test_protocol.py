@@ -40,7 +40,7 @@ async def delete_keys(cache, *, purges=True):
     one, node = cache.one, cache.one.node("n1")
     dead = tombstone_of(one.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
     await node.evictor._protocol.delete_keys(
-        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], purges=purges
+        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], forms_lot=purges
     )
 
 
