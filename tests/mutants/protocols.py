@@ -40,13 +40,13 @@ PROTOCOLS = {
         "finish_failback,_step_scopes,_apply_marks "
         "node/keyspace/pauses.py::pause_and_replicate,_hold_and_drain,_serve_hold "
         "node/coordinator/routing_inputs.py::primaries_to_mark_stale "
-        "node/quorums/site_quorums.py::joint_quorums node/quorums/selection.py::serving_primaries",
+        "node/quorums/site_quorums.py::failback_quorums node/quorums/selection.py::serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
         "node/coordinator/test_routes.py",
         "node/keyspace/test_pauses.py slow_links/test_failback*.py",
     ),
     "stand-in": Protocol(
-        "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes,_find_unmarked "
+        "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes,_find_to_mark "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy node/takeover/publishing.py "
         "node/quorums/site_quorums.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",

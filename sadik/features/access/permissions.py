@@ -4,9 +4,9 @@ A user is granted a ``Level`` per bucket name or prefix (``users.py``). Each com
 ``Permission``. The node that the client is connected to checks it with ``User.may``, in
 ``commands/execution/admission.py`` and ``api/http/application.py``.
 
-A spare bucket is an internal bucket that holds keys of another bucket during or after a conversion
-(``features/conversions``). No client may access one, because a pattern that matches its name says nothing
-about the bucket that the keys belong to.
+A spare bucket is an internal bucket that holds keys of another: in a conversion of an older release, or the
+late writes after one (``features/conversions``). No client may access one, because a pattern that matches its
+name says nothing about the bucket that the keys belong to.
 """
 
 from __future__ import annotations

@@ -73,7 +73,8 @@ def fair_share(limit: float, other_demands: Iterable[float]) -> float:
     """Return this node's max-min fair share of a limit, given the demands of the other nodes.
 
     The share is all that the others leave, and at least an equal part. If all nodes know the same demands,
-    they together allow no more than the limit, and all of it if there is enough demand.
+    they together admit no more of those than the limit, and all of it if there is enough demand. The shares
+    themselves may add up to more, because a node with little demand does not use its whole share.
     """
     remaining, others = limit, sorted(other_demands)
     for number, demand in enumerate(others):
@@ -128,6 +129,7 @@ class Quota:
     def __init__(self, key: bytes, now_ns: int) -> None:
         self.key = key
         self.what = "user" if key.startswith(b"u") else "bucket"
+        # User names are ASCII (`check_account`), and bucket names are arbitrary bytes.
         self.name = key[1:].decode("latin-1")
         self.requests_max = self.bytes_max = 0
         self.slack = 1.0

@@ -100,7 +100,7 @@ _FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in
 
 
 def check_account(account: Account) -> None:
-    """Raise ``InvalidRequest`` if a field of the account is out of range."""
+    """Raise ``InvalidRequest``, or its subclass ``LimitReached``, if a field is out of range."""
     if not re.fullmatch(NAME, account.name):
         raise InvalidRequest("invalid user name: expected 1 to 64 characters (letters, digits or . _ @ + -)")
     if account.name == "default":

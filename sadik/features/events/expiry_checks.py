@@ -32,8 +32,7 @@ class ExpiredRecord(NamedTuple):
     """A key, or a field of a hash, that has expired in this node's replica.
 
     Attributes:
-        timestamp: The record's newest timestamp here. A newer write means that it did not last until this
-            expiry.
+        timestamp: The record's newest timestamp here. A newer write at another replica cancels the event.
         announce: Called if the quorum confirms the expiry.
         on_failure: Called if no quorum has answered.
     """

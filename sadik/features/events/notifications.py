@@ -6,10 +6,20 @@ calls ``KeyEvents._before_removal`` before it replaces or removes a record. That
 write expires or evicts a key or a hash field, and ``removals.py`` then ensures that only one replica
 announces it:
 
-- The key's coordinator announces it. Before an expiry it lets a read quorum confirm that no replica has a
-  longer TTL (``check``).
 - To announce, a node *claims* the event's id, and *reports* the id to all nodes.
-- The other replicas wait for that report (``wait_for``). Without one, they check and announce it themselves.
+- To ``check`` is to announce once a read quorum has confirmed that no replica has a newer write.
+- To ``wait_for`` a removal is to check it later, unless another node reports it first.
+
+| removal | the key's coordinator | other replicas |
+|---|---|---|
+| expiry, on a single node or a leader | announces | see no expiry |
+| expiry | checks | wait |
+| expiry that a new write replaces | announces, with one exception (``_on_expiry``) | drop it |
+| eviction | announces | wait |
+
+A coordinator with broken links may *defer* to a better connected replica: it then waits too, instead of
+checking an expiry or announcing an eviction. With ``w=local`` and no home, a key has a coordinator *per
+site*. Several may then announce one event, and the subscriber's node drops the duplicates.
 
 An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
@@ -55,9 +65,12 @@ _EVENTS: Final = {
 _CLASS_OF: Final = {event: letter for letter, events in _EVENTS.items() for event in events.split()}
 _COMMAND_CLASSES: Final = "g$lshztmn"
 _FAST_WRITE_CLASSES: Final = "g$shzn"
-"""The classes of the events that the writes in ``csrc/redis/resp_fast_path.pxd`` cause. Keep it in step."""
+"""The classes of the events of the writes in ``csrc/redis/resp_fast_path.pxd``. Extend it for a new one."""
 _REMOVAL_CLASSES: Final = "xeh"
-"""The classes of ``expired``, ``evicted`` and ``hexpired``."""
+"""The classes of ``expired``, ``evicted`` and ``hexpired``. Watching for removals adds a read to each write.
+
+Without one of these classes, the ``del`` (class g) after the expiry of a hash's last field is not published.
+"""
 _BEFORE_EXPIRY_MS: Final = 0
 """The time at which ``typed.look`` shows a record as if nothing had expired."""
 _PAGE_FIELDS: Final = 8
@@ -112,8 +125,9 @@ class KeyEvents:
         self._settings, self._store, self._view = settings, store, view
         self.announcer = announcer
         self._started_ms = store.clock.wall_ms()
-        # By the digest of a hash, the greatest ``_ExpiredField.order`` in the current write. After a failed
-        # write it stays until that field or a later one is removed, whose event covers the earlier fields.
+        # By the digest of a hash, the greatest ``_ExpiredField.order`` in the current write. A failed write
+        # leaves its entry behind. That field is then still stored, and its later removal clears the entry and
+        # announces the earlier fields too. Fields that expire afterwards have a greater order.
         self._last_fields: dict[bytes, tuple[int, bytes]] = {}
         settings.on_change.subscribe(self._on_settings)
         self._on_settings()
@@ -267,17 +281,20 @@ class KeyEvents:
         is_coordinator = announcer.coordinates(bucket, removal.key)
         is_replaced = versions.timestamp_max(replacement) > removal.timestamp
         if is_replaced:
-            # If each site has its own coordinator, a write from another site may be the last of several TTL
-            # extensions that this node has missed.
-            if is_coordinator and (
-                not announcer.is_per_site(bucket)
-                or self._is_written_by(replacement, *announcer.actors_of_site())
-            ):
+            # With a coordinator per site, a write from another site may be the last of several TTL extensions
+            # that this node has missed. The key may never have expired, so this node drops the event. If it
+            # did expire, the coordinator in the writer's site announces that.
+            if is_coordinator and self._knows_earlier_writes(bucket, replacement):
                 removal.announce()
         elif is_coordinator:
             announcer.check(removal)
         else:
             announcer.wait_for(removal)
+
+    def _knows_earlier_writes(self, bucket: Bucket, stored: bytes) -> bool:
+        """Return True if a key has one coordinator for all sites, or its newest write is from this site."""
+        announcer = self.announcer
+        return not announcer.is_per_site(bucket) or self._is_written_by(stored, *announcer.actors_of_site())
 
     def _is_written_by(self, stored: bytes, *others: int) -> bool:
         """Return True if a version set's newest write is by this node or by one of the actors ``others``."""
@@ -291,8 +308,10 @@ class KeyEvents:
         engine = self._store.engine
         after, last = range_of(head_digest)
         while after < last:
-            # The scan leaves out keys and dead records.
-            page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
+            # `bucket.space` has the keys' own records, so this scans elements. The last page ends at `last`.
+            page = engine.scan_packed(
+                after, last, _PAGE_FIELDS, _PAGE_BYTES, without=(bucket.space,), dead=False
+            )
             for entry in engine.entries(bytes(page.digests)):
                 if has_value(typed.look(entry.value or b"", cleared_at, _BEFORE_EXPIRY_MS, element=True)):
                     return True
@@ -301,16 +320,16 @@ class KeyEvents:
 
     def _is_new_expiry(self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int) -> bool:
         """Return True if a record has really expired, and that was not announced before this node started."""
-        return self._lasted_until(expiry_ms, stored, replacement) and expiry_ms >= self._announces_from_ms(
-            bucket
-        )
+        if self._was_replaced_before_expiry(stored, replacement, expiry_ms):
+            return False
+        return expiry_ms >= self._announces_from_ms(bucket)
 
-    def _lasted_until(self, expiry_ms: int, stored: bytes, replacement: bytes) -> bool:
-        """Return False if a write that arrives only now had replaced the record before its expiry."""
+    def _was_replaced_before_expiry(self, stored: bytes, replacement: bytes, expiry_ms: int) -> bool:
+        """Return True if another node replaced the record before its expiry, and the write arrives late."""
         expires_at = timestamp_at(max(expiry_ms, 0))
         is_dated_earlier = versions.timestamp_max(stored) < versions.timestamp_max(replacement) < expires_at
         # This node's own write is happening now, so an earlier timestamp only means that it was backdated.
-        return not is_dated_earlier or self._is_written_by(replacement)
+        return is_dated_earlier and not self._is_written_by(replacement)
 
     def _announces_from_ms(self, bucket: Bucket) -> int:
         """Return the time of the earliest expiry that this node announces.
@@ -326,7 +345,8 @@ class KeyEvents:
         """Publish an event unless a node has done so. Repair may bring back a record that expired here.
 
         Args:
-            number: ``EventId.number``.
+            number: The time in ms of an expiry, or the newest timestamp of an evicted record. It is part of
+                the event's id, so all replicas must compute the same one.
         """
         removal_id = event_id(bucket, key, event, number)
         if self.announcer.claim(removal_id):

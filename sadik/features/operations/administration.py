@@ -10,8 +10,10 @@ has a majority agree on the new layout, after which rebalancing begins. A plan c
 |---|---|---|
 | ``refusal`` | the layout is impossible, or a bucket would have no replicas | refused |
 | ``shortages`` | a node lacks the memory or disk for its new data | refused unless forced |
-| scattered buckets | see below | refused unless forced, or already scattered |
+| scattered buckets | see below | refused unless forced; allowed if they are scattered already |
 | ``violations`` | unmet placement constraints, and nodes that rebalancing will wait for | allowed |
+
+``force`` lifts one refusal: that a bucket would lose its last site, if all its nodes are down.
 
 The plan's document lists shortages and scattered buckets as ``warnings``. Cross-partition transactions are
 isolated only while one node holds all keys of their bucket, and the bucket is *scattered* if none does
@@ -127,7 +129,7 @@ class Administration:
         """Return the effects of committing the staged changes now. ``duration_ms`` is an estimate.
 
         Args:
-            names_buckets: False for a user who may not read all buckets. One who may change the layout can.
+            names_buckets: False for a user who may not read all buckets.
         """
         plan = self._with_site_refusal(await self._plan(), names_buckets=names_buckets)
         largest_transfer = plan.partition_bytes * max(plan.receives.values(), default=0)

@@ -66,7 +66,7 @@ class BucketChanges(PropertyChanges):
         self._usages_of = usages_of
 
     async def flush(self, buckets: Sequence[bytes]) -> None:
-        """Hide everything that is in the buckets now, on every live node.
+        """Hide everything that is in the buckets now, or delete it if they are strongly consistent.
 
         The buckets are flushed concurrently, so they share their fsyncs.
         """

@@ -13,6 +13,8 @@ Each poll of a hook takes two steps. Both ask every process for its state with a
 2. Claim, and check as if all cleared nodes and claimants had stopped. On success the node is cleared to stop.
    On failure the claim stays until the next poll.
 
+A *permanent* refusal, which waiting would not lift, counts as a success in both steps, because the hook ends.
+
 * **Safety.** Of the nodes that are cleared together, the last one to claim has seen all the other claims.
 * **Progress.** The claimant with the highest name makes the same check twice, so it withdraws or is cleared.
 * **Expiry.** Claims and clearances are leases, because a hook may be killed and a stop may never come.

@@ -251,7 +251,7 @@ class Routes:
         local = site_quorums.local_quorums(side, sites, witness_ranks, self.refilling)
         if rule.failback.stale and side.n:
             # A site is catching up. It and its fallback site may each have writes that the other lacks.
-            return site_quorums.joint_quorums(
+            return site_quorums.failback_quorums(
                 side, local, rule.ranks, rule.failback.stale, rule.failback.voters
             )
         return local

@@ -98,8 +98,8 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
 
     Fallbacks in the primary's site come first, then those in this node's site, then all others.
 
-    Without a live primary a fallback coordinates. All nodes must choose the same one, so this node's site
-    gets no preference then.
+    Without a live primary a fallback coordinates. All nodes should then choose the same fallbacks, so this
+    node's site gets no preference.
 
     Cost: O(partitions with a primary down, times the fallbacks that each tries).
     """
@@ -219,8 +219,8 @@ def command_replica(
     Among the live primaries that the arguments leave, this node comes first, and then the nearest site.
 
     Args:
-        refusers, avoided: Nodes that are chosen only if no other primary is live.
-        site: The site that serves the partition, if the bucket has one.
+        refusers, avoided: Nodes that are chosen only if no other candidate is left.
+        site: The site that serves the partition, if any. Its live primaries, if any, are the only candidates.
     """
     nodes, live = targets.nodes, live_primaries_of(targets, partition)
     if not live:

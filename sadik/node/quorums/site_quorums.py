@@ -2,13 +2,13 @@
 
 These correspond to Cassandra's LOCAL_QUORUM and EACH_QUORUM. ``local`` is a majority of a key's primaries in
 the site that serves it, and ``each`` is a majority in every site. As in ``selection.py``, the functions are
-pure, a table has one row per partition, and sites are numbered by their distance from this node, whose own
-site is 0. A *rank* orders the sites too, but all nodes of a site agree on it, which they need not on numbers.
+pure. Sites are numbered by their distance from this node, whose own site is 0. Two nodes may number them
+differently, so a choice on which nodes must agree uses ``Ranks`` instead.
 
 | decision | function |
 |---|---|
 | Which replies make a ``local`` quorum? | ``local_quorums`` |
-| Which are needed while a site catches up after a failover? | ``joint_quorums`` |
+| Which are needed while a site catches up after a failover? | ``failback_quorums`` |
 | Which ``local`` quorums may miss acknowledged writes? | ``is_fallback_quorum``; ``all_voters`` widens them |
 | Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
@@ -16,6 +16,7 @@ site is 0. A *rank* orders the sites too, but all nodes of a site agree on it, w
 Terms:
 
 - A *voter* is a node whose reply counts. This has nothing to do with the elections of strong consistency.
+- A *sloppy* quorum has voters from outside the group, because too few of the group are up.
 - A site's *group* is its primaries, plus a *witness* from another site if their number is even.
 - A *fallback site* serves a partition while the preferred site is down. The primaries of the preferred site
   are then *stale*: they may lack acknowledged writes (``takeover/site_failover.py``).
@@ -47,6 +48,17 @@ from sadik.node.quorums.selection import (
 
 _Site = TypeVar("_Site", int, str)
 
+PartitionMask = Mask
+"""One element per partition."""
+ReplicaMask = Mask
+"""One row per partition and one column per primary, like ``Targets.primaries``."""
+PartitionSites = Integers
+"""One site number per partition."""
+Ranks = Sequence[int]
+"""By node number, the rank of the node's site; the lowest is preferred (``RoutingInputs.site_ranks``)."""
+QuorumSize = int
+"""R or W: a number of replies, or one of the negative codes ``quorum.LOCAL`` and ``quorum.EACH``."""
+
 # The costs of the possible voters of a ``local`` quorum. Those of remote nodes grow by their site's number.
 _GROUP_COST: Final = 0
 _REFILLING_COST: Final = 1
@@ -57,40 +69,45 @@ _NO_NODE_COST: Final = 2 * LAST_RANK
 
 
 class LocalQuorums(NamedTuple):
-    """The ``local`` quorum of each partition. The masks have a column for each primary.
+    """The ``local`` quorum of each partition.
 
     Attributes:
         group: The primaries among which any two quorums intersect: those of the serving site, and the witness
             (see ``local_quorums``).
-        voters: The entries of ``reachable`` whose replies count.
-        needs: The number of replies needed.
+        voters: The replies that count. Each comes from the primary or its fallback (``reachable``).
+        needs: By partition, the number of replies needed.
         is_sloppy: Too few of the group are up, so other nodes vote in their place.
     """
 
-    group: Mask
-    voters: Mask
+    group: ReplicaMask
+    voters: ReplicaMask
     needs: Integers
-    is_sloppy: Mask
+    is_sloppy: PartitionMask
 
     def packed(self) -> bytes:
         """Encode the quorums for ``quorum.Table``: a bit mask of voters and a count for each partition."""
+        # 16 bits suffice, because N is at most `COPIES_MAX`.
         bits = (self.voters << np.arange(self.voters.shape[1])).sum(axis=1)
         return np.stack([bits, self.needs], axis=1).astype(np.uint16).tobytes()
 
 
 def local_quorums(
-    targets: Targets, serving_sites: Integers, ranks: Sequence[int] = (), refilling: Collection[NodeId] = ()
+    targets: Targets,
+    serving_sites: PartitionSites,
+    witness_ranks: Ranks = (),
+    refilling: Collection[NodeId] = (),
 ) -> LocalQuorums:
     """Return the quorums that consist of a majority of one site's primaries.
 
-    If this node's site has an even number of them, the first primary of the nearest other site is a
+    If this node's site has an even number of them, the first primary of the best-ranked other site is a
     *witness*. It counts like one of them, so two replicas survive the loss of either, and any two quorums
     still intersect. If too few are up even so, the site's fallbacks vote, and then other sites by distance.
 
     Args:
         serving_sites: The site that serves each partition.
-        ranks: The rank of each node's site. All nodes of this site must agree on it, so that they choose the
-            same witness. By default ``Targets.sites``.
+        witness_ranks: The sites by distance, as all nodes of this site have agreed, so that they choose the
+            same witness. The default is this node's own site numbers. That is safe only for callers that
+            route no request by the result; ``needs`` does not depend on the witness.
         refilling: Nodes that have lost their data. They vote only if the site needs them.
     """
     primaries, contacted = targets.primaries, reachable(targets)
@@ -98,7 +115,7 @@ def local_quorums(
     needs = is_in_site.sum(axis=1) // 2 + 1
     if not targets.n:
         return LocalQuorums(group=is_in_site, voters=is_in_site, needs=needs, is_sloppy=needs > 0)
-    group = is_in_site | _witnesses(targets, serving_sites, is_in_site, ranks or targets.sites)
+    group = is_in_site | _witnesses(targets, serving_sites, is_in_site, witness_ranks or targets.sites)
     is_live_primary = contacted == primaries
     is_complete = is_in_site & is_live_primary & ~mask_of(targets.nodes, refilling)[primaries]
     # Refilling primaries are spared if the complete ones of the site make a quorum by themselves.
@@ -120,45 +137,49 @@ def local_quorums(
     return LocalQuorums(group, voters, needs, is_sloppy=limits[:, 0] >= _SITE_FALLBACK_COST)
 
 
-def _witnesses(targets: Targets, serving_sites: Integers, is_in_site: Mask, ranks: Sequence[int]) -> Mask:
+def _witnesses(
+    targets: Targets, serving_sites: PartitionSites, is_in_site: ReplicaMask, ranks: Ranks
+) -> ReplicaMask:
     """Return a mask of each row's witness: its first primary in the best-ranked other site.
 
-    Only this node's site gets witnesses, and only where it has an even number of primaries.
+    Only this node's site gets witnesses, and only where it has an even number of primaries. A row without
+    another site yields its first primary, which is in the group anyway.
     """
     copies = is_in_site.sum(axis=1)
     needs_witness = (serving_sites == 0) & (copies > 0) & (copies % 2 == 0)
     remote_ranks = np.where(is_in_site, LAST_RANK, np.array(ranks)[targets.primaries])
-    is_nearest = np.arange(targets.n) == remote_ranks.argmin(axis=1)[:, None]
-    is_witness: Mask = is_nearest & needs_witness[:, None]
+    is_best = np.arange(targets.n) == remote_ranks.argmin(axis=1)[:, None]
+    is_witness: ReplicaMask = is_best & needs_witness[:, None]
     return is_witness
 
 
-def joint_quorums(
+def failback_quorums(
     targets: Targets,
     local: LocalQuorums,
-    ranks: Sequence[int],
+    serving_ranks: Ranks,
     stale: Collection[NodeId],
     available: Collection[NodeId],
 ) -> LocalQuorums:
     """Widen the quorums of partitions whose preferred site is back, but is still stale.
 
     Suppose that site A was cut off, and B served in its place. Each may have acknowledged writes that the
-    other lacks, so a quorum needs all available primaries of both. While A has no available primary, or once
-    one of them is no longer stale, the usual quorum stays.
+    other lacks, so a quorum needs the available primaries of all sites. While A has no available primary, or
+    once one of them is no longer stale, the usual quorum stays.
 
     Args:
-        ranks: The rank of each node's site. A row's preferred site is the best with an available primary.
+        serving_ranks: The bucket's order of sites, which starts at its home if it has one. A row's preferred
+            site is the best with an available primary.
         available: The nodes that respond and accept writes.
     """
     is_available = mask_of(targets.nodes, available)[targets.primaries]
-    costs = np.where(is_available, np.array(ranks)[targets.primaries], LAST_RANK)
+    costs = np.where(is_available, np.array(serving_ranks)[targets.primaries], LAST_RANK)
     is_preferred = costs == costs.min(axis=1)[:, None]
     is_up_to_date = is_preferred & ~mask_of(targets.nodes, stale)[targets.primaries]
     return all_voters(targets, local, available, ~is_up_to_date.any(axis=1))
 
 
 def all_voters(
-    targets: Targets, local: LocalQuorums, available: Collection[NodeId], rows: Mask
+    targets: Targets, local: LocalQuorums, available: Collection[NodeId], rows: PartitionMask
 ) -> LocalQuorums:
     """Widen the quorums of the partitions in ``rows`` to all available primaries, unless they are too few.
 
@@ -166,28 +187,28 @@ def all_voters(
     """
     is_available = mask_of(targets.nodes, available)[targets.primaries]
     counts = is_available.sum(axis=1)
-    is_joint = rows & (counts >= local.needs)
+    is_widened = rows & (counts >= local.needs)
     return local._replace(
-        voters=np.where(is_joint[:, None], is_available, local.voters),
-        needs=np.where(is_joint, counts, local.needs),
+        voters=np.where(is_widened[:, None], is_available, local.voters),
+        needs=np.where(is_widened, counts, local.needs),
     )
 
 
 def is_fallback_quorum(
-    targets: Targets, local: LocalQuorums, serving_sites: Integers, ranks: Sequence[int]
-) -> Mask:
+    targets: Targets, local: LocalQuorums, serving_sites: PartitionSites, serving_ranks: Ranks
+) -> PartitionMask:
     """Return a mask of the partitions whose quorum may not intersect the quorums of their first site.
 
     That is the case if a fallback site serves the partition, or if its quorum is sloppy.
     """
-    costs = np.array(ranks)[targets.primaries]
+    costs = np.array(serving_ranks)[targets.primaries]
     first = np.take_along_axis(targets.primaries, costs.argmin(axis=1)[:, None], axis=1)[:, 0]
-    is_elsewhere: Mask = sites_of(targets, first) != serving_sites
+    is_elsewhere: PartitionMask = sites_of(targets, first) != serving_sites
     return is_elsewhere | local.is_sloppy
 
 
 def nearest_quorums(targets: Targets) -> LocalQuorums:
-    """Return the ``local`` quorums in the nearest site with a live primary, whatever its health."""
+    """Return the ``local`` quorums in the nearest site with a live primary. They are for counting only."""
     return local_quorums(targets, sites_of(targets, coordinators(targets)))
 
 
@@ -207,11 +228,11 @@ def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -
     return {site for site in responding if votes(site) > primaries.count(site) // 2}
 
 
-def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) -> Mask:
+def lacks_quorum(targets: Targets, need: QuorumSize, *, with_fallbacks: bool = True) -> PartitionMask:
     """Return a mask of the partitions in which too few nodes are up for a quorum of this node's clients."""
     contacted = reachable(targets)
     is_counted = contacted != NO_NODE if with_fallbacks else contacted == targets.primaries
-    lacking: Mask
+    lacking: PartitionMask
     if need == quorum.EACH:
         primary_sites, contacted_sites = sites_of(targets, targets.primaries), sites_of(targets, contacted)
         lacking = np.zeros(len(primary_sites), dtype=np.bool_)
@@ -219,13 +240,15 @@ def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) ->
             copies = (primary_sites == site).sum(axis=1)
             live = (is_counted & (primary_sites == site) & (contacted_sites == site)).sum(axis=1)
             lacking |= (copies > 0) & (live <= copies // 2)
+    elif need == quorum.LOCAL:
+        lacking = is_counted.sum(axis=1) < nearest_quorums(targets).needs
     else:
-        lacking = is_counted.sum(axis=1) < (nearest_quorums(targets).needs if need == quorum.LOCAL else need)
+        lacking = is_counted.sum(axis=1) < need
     return lacking
 
 
 def read_quorum(
-    targets: Targets, partition: int, r: int, local: LocalQuorums | None
+    targets: Targets, partition: int, r: QuorumSize, local: LocalQuorums | None
 ) -> tuple[int, list[int]]:
     """Return the number of replies that a read of a collection needs, and the nodes that may give them.
 
@@ -238,7 +261,7 @@ def read_quorum(
     if r == quorum.LOCAL and local is not None:
         return int(local.needs[partition]), contacted[local.voters[partition]].tolist()
     live = [number for number in contacted.tolist() if number != NO_NODE]
-    if r >= 0:
+    if r not in (quorum.LOCAL, quorum.EACH):
         return r, live
     # ``each``: so few replies may be missing that even the smallest site keeps its majority. With one site
     # that is a majority, which is also right for ``local``.
@@ -247,21 +270,27 @@ def read_quorum(
 
 
 def comparison_quorum(
-    targets: Targets, r: int, pr: int, local: LocalQuorums | None, avoided: Collection[NodeId], partition: int
+    targets: Targets,
+    r: QuorumSize,
+    pr: int,
+    local: LocalQuorums | None,
+    avoided: Collection[NodeId],
+    partition: int,
 ) -> tuple[int, tuple[NodeId, ...]]:
     """Return how many other primaries must confirm this node's copy of a collection, and which ones may.
 
     A witness is left out while enough primaries of this site are not ``avoided``.
+
+    If this node is not a primary, it gets no candidates, and even a count of 0 confirms no copy.
+    The caller refuses such keys first (``features/collections/comparison.py``).
     """
-    need, eligible = read_quorum(targets, partition, r, local)
+    replies, eligible = read_quorum(targets, partition, r, local)
     live = live_primaries_of(targets, partition)
     if targets.me not in live:
-        # A node that is not a primary has no copy to confirm, so it gets no candidates.
-        return max(need, pr) - 1, ()
-    if targets.me in eligible:
-        need -= 1
-    # PR counts any primary, so it always includes this node.
-    need = max(need, pr - 1)
+        return max(replies, pr) - 1, ()
+    # This node's own copy counts towards R only if it is a voter, but always towards PR.
+    others_for_r = replies - 1 if targets.me in eligible else replies
+    need = max(others_for_r, pr - 1)
     others = [number for number in live if number != targets.me and number in eligible]
     near = [number for number in others if targets.sites[number] == 0]
     if r == quorum.LOCAL and sum(targets.nodes[number] not in avoided for number in near) >= need:

@@ -46,7 +46,8 @@ class QuorumSizes(NamedTuple):
         # The local quorums of two sites are disjoint, and see a write only if it has reached every site.
         if self.r == quorum.LOCAL:
             return n > 1 and self.w in (quorum.EACH, n)
-        # Two read quorums can be disjoint only if R is at most half of N.
+        # Two read quorums can be disjoint only if R is at most half of N. The codes are negative, so the
+        # comparisons are false for R=`EACH`, whose quorums intersect, and for W=`LOCAL`.
         return 0 < 2 * self.r <= n and (self.w == quorum.EACH or n < self.r + self.w)
 
 

@@ -10,8 +10,8 @@ The model follows Bailis et al. ("Probabilistically Bounded Staleness", VLDB 201
 - A write reaches a replica after its measured latency, minus the fsync and the return trip. So writes that
   wait in the queues of a busy node are late in the model, too.
 
-A quasi-Monte Carlo lattice replaces random sampling. A few thousand points are accurate to a thousandth, and
-give the same result each time.
+A quasi-Monte Carlo lattice replaces random sampling. A few thousand points give probabilities to a
+thousandth, and the same result each time. The 99.9th percentiles rest on only a few of them.
 
 ``LastHour`` selects the recent samples from the node's cumulative counters.
 """

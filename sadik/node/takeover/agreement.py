@@ -11,8 +11,8 @@ node (odd while that node is demoted), the layout, and the buckets' routing mode
 sender is *drained*, that is, has finished the updates that it began under an earlier routing state.
 
 **States.** A new routing state is unconfirmed at first. Meanwhile this node starts no updates of the keys
-that it has *gained*, that is, whose coordinator it has just become. ``confirm`` releases them. A routing
-state that only demotes further nodes needs no confirmation.
+that it has *gained*, that is, whose coordinator it has just become. ``confirm`` releases them. If a
+confirmed state changes only by further demotions, it stays confirmed, so a failover waits for no node.
 
 **Invariants.** The other modules cite these rules by name.
 
@@ -20,8 +20,8 @@ state that only demotes further nodes needs no confirmation.
    it is sent. So a replica merges the report of a request's sender before it responds, and a coordinator
    learns those epochs before the replica acknowledges its update.
 2. **Handover rule.** A node that gains a key waits until each undemoted node has reported the same routing
-   state, and is drained. The keys that a node keeps never wait. Neither do those that it takes from a demoted
-   node.
+   state, and is drained. Keys that it keeps do not wait, except by rules 6 and 7. For a short grace period,
+   ``scopes.py`` also waits for responsive demoted nodes. Safety does not depend on that, because of rule 3.
 3. **Validation rule.** A coordinator that learns of its demotion validates its updates in flight
    (``conflicts.py``): it acknowledges one only if no other primary has read or updated the key meanwhile. An
    update that a demoted node has begun is validated after any change of the routing state or of the broken
@@ -35,10 +35,20 @@ state that only demotes further nodes needs no confirmation.
    coordinates a key only if all primaries are demoted. The handover rule waits for none of them, so each
    layout could have its own coordinator.
 7. **Concurrent-return rule.** Nodes that return (end their demotion) concurrently treat all their keys as
-   gained. Each has taken the other for demoted, so both may have begun updates of a key.
+   gained. Each believed that the other was still demoted, so both may have begun updates of a key.
 
-A node without a majority waits only for the nodes that it reaches, so that each side of a network partition
-stays available.
+**Other inputs.** Coordinators also depend on ``RoutingInputs`` that are not in the routing state. A change of
+these alone starts no handover:
+
+| input | why a key keeps one order |
+|---|---|
+| which nodes are up | an undemoted node that is down keeps its keys (``missing``), until it is demoted |
+| broken links | they choose only among demoted primaries, whose updates are validated (rule 3) |
+| ``unfit``, ``failbacks`` | they move ``w=local`` keys between sites, by the rules of ``site_failover.py`` |
+| ``site_order`` | likewise; and it changes only while the whole site is healthy (``scopes.py``) |
+
+The exception is a network partition. A node without a majority waits only for the nodes that it reaches, so
+that each side stays available, with an order of its own.
 """
 
 from __future__ import annotations
@@ -57,7 +67,7 @@ class UpdateAction(Enum):
     """What this node must do with its updates in flight, after its routing state has changed."""
 
     NONE = 0
-    """Nothing has changed, or only other nodes were demoted, so this node keeps its keys."""
+    """The routing state is unchanged, or only other nodes were demoted. No key needs a handover."""
     DRAIN = 1
     """This node may lose keys. Their next coordinators wait until it has drained its updates."""
     VALIDATE = 2
@@ -102,22 +112,29 @@ class Agreement:
         self.earlier_inputs: tuple[RoutingInputs, ...] = ()
         self.tag = _tag_of(state)
         self._me = me
-        # The nodes that were demoted when this node returned, and may not know of that return.
+        # The nodes that were demoted when this node last returned, and have not reported that return yet.
         self._unaware: set[NodeId] = set()
-        # Another node has returned concurrently with this one.
-        self._has_rival = False
+        # One of those has returned too. `confirm` resets this.
+        self._has_concurrent_return = False
 
     def adopt(self, state: RoutingState, inputs: RoutingInputs) -> UpdateAction:
-        """Adopt a routing state and its inputs, and return the effect on the updates in flight."""
+        """Adopt a routing state and its inputs, and return the effect on the updates in flight.
+
+        ``Scope.step`` calls this after each change of ``reports``, even if the state is the same, because
+        only this method updates ``_unaware``. If one call covers several reports, a later return may count
+        as concurrent, which only makes keys wait.
+        """
         before = self.state
+        # This is also true if the state is unchanged.
         only_demotes = _only_demotes(before, state)
-        # Further demotions alone need no confirmation. But while a change is unconfirmed, a peer may still
-        # route by any of the inputs since then, so all of them are kept.
-        if not (self.is_confirmed and only_demotes) and self.inputs not in self.earlier_inputs:
+        # While a change is unconfirmed, a peer may still route by any of the inputs since then. So all of
+        # them are kept, even those that a mere demotion replaces.
+        needs_confirmation = not self.is_confirmed or not only_demotes
+        if needs_confirmation and self.inputs not in self.earlier_inputs:
             self.earlier_inputs += (self.inputs,)
         have_links_changed = inputs.topology != self.inputs.topology
         self.state, self.inputs = state, inputs
-        self._find_rivals(before)
+        self._detect_concurrent_return(before)
         if state == before:
             # If all primaries are demoted, the links between them decide which one coordinates.
             if have_links_changed and state.is_demoted(self._me):
@@ -128,7 +145,7 @@ class Agreement:
             return UpdateAction.VALIDATE
         return UpdateAction.NONE if only_demotes else UpdateAction.DRAIN
 
-    def _find_rivals(self, before: RoutingState) -> None:
+    def _detect_concurrent_return(self, before: RoutingState) -> None:
         """Apply the concurrent-return rule: if another node has returned too, all keys wait."""
         state, me = self.state, self._me
         if before.is_demoted(me) and not state.is_demoted(me):
@@ -137,7 +154,7 @@ class Agreement:
             # A node whose epoch rises before it has reported this node's return has returned without knowing
             # of it.
             if state.epochs.get(node, 0) > before.epochs[node]:
-                self._has_rival = True
+                self._has_concurrent_return = True
                 self._unaware.remove(node)
             elif node in self.reports and self.reports[node].state.epochs.get(me) == state.epochs[me]:
                 self._unaware.remove(node)
@@ -157,7 +174,7 @@ class Agreement:
     @property
     def holds_updates(self) -> bool:
         """True while even the keys that this node has kept must wait."""
-        return self._has_rival or self.awaits_layout
+        return self._has_concurrent_return or self.awaits_layout
 
     def agrees(self, node: NodeId) -> bool:
         """Return True if a node has reported the current routing state, and is drained."""
@@ -165,7 +182,7 @@ class Agreement:
         return report is not None and report.is_drained and report.state == self.state
 
     def awaited(self, members: Collection[NodeId]) -> list[NodeId]:
-        """Return the undemoted ``members`` that gained keys must still wait for (handover rule).
+        """Return the undemoted ``members`` that have not agreed yet, and so hold up the handover.
 
         A node that is down counts only while it is in ``inputs.missing``. The minority side of a network
         partition leaves that empty, because it cannot demote the others and would wait forever.
@@ -187,7 +204,7 @@ class Agreement:
     def confirm(self) -> None:
         """Release the updates of gained keys. The caller must check that no node is ``awaited``."""
         self.earlier_inputs = ()
-        self._has_rival = False
+        self._has_concurrent_return = False
 
 
 def _only_demotes(before: RoutingState, after: RoutingState) -> bool:
@@ -200,4 +217,5 @@ def _only_demotes(before: RoutingState, after: RoutingState) -> bool:
 
 
 def _tag_of(state: RoutingState) -> int:
+    """Return a digest of 56 bits, which fits any 64-bit integer field, signed or not."""
     return int.from_bytes(digest.digest(encode(state))[:7], "big")

@@ -58,7 +58,7 @@ class ReportedView(Packed, frozen=True):
 
     Attributes:
         state: The sender's routing state in the scope of the whole cluster.
-        is_drained: The sender has finished the updates that it began before it may have lost keys.
+        is_drained: The sender has finished the updates that it began under an earlier routing state.
         reached: The nodes of the layout that the sender considers up, and whose replies are not overdue.
         hinted: The demoted or stale nodes for which the sender keeps hints.
         is_degraded: The sender accepts no writes, or is stopping.

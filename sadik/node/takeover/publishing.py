@@ -1,4 +1,4 @@
-"""Builds what ``service.py`` publishes: parts of this node's report to its peers, and its ``Routes``.
+"""Builds what ``service.py`` publishes: parts of this node's report, its ``Routes``, and text for operators.
 
 The routes of the cluster's scope contain those of the site's scope, if there are several sites.
 ``situation.py`` defines down, reached and unfit.
@@ -6,14 +6,18 @@ The routes of the cluster's scope contain those of the site's scope, if there ar
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import logging
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from sadik.ids import NodeId, node_of
+from sadik.members.view import View
 from sadik.node.coordinator.routing import Routes
-from sadik.node.takeover.messages import ReportedView
+from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.scopes import Scope
 from sadik.node.takeover.situation import NodeSituation
+
+log = logging.getLogger("sadik.members")
 
 
 def hinted_of(
@@ -29,13 +33,38 @@ def hinted_of(
 
 
 def reason_of(cluster: Scope, situation: NodeSituation, last: ReportedView | None) -> str:
-    """Return the reason for this node's demotion, given its ``last`` report; empty if it is not demoted."""
+    """Return the reason for this node's demotion, or ``""``. A degraded node repeats its last one."""
     if last is not None and last.is_degraded and last.reason and situation.self_demotion_reason:
         # Keep the text, because a number in it may change at each check and cause needless reports.
         return last.reason
     if not cluster.is_demoted:
         return ""
     return situation.self_demotion_reason or cluster.backoff.reason
+
+
+def reasons_of(
+    view: View,
+    state: RoutingState,
+    reports: Mapping[NodeId, ReportedView | None],
+    overdue: Collection[NodeId],
+) -> dict[NodeId, str]:
+    """Return the demoted nodes of the layout, each with the reason."""
+    reasons = {}
+    for node, is_up in zip(view.nodes, view.up, strict=True):
+        if state.is_demoted(node):
+            report = reports.get(node)
+            reason = report.reason if report is not None and node not in overdue else ""
+            reasons[node] = (reason or "it is not responding") if is_up else "it is down"
+    return reasons
+
+
+def log_demotions(before: RoutingState, state: RoutingState, *, in_site: bool) -> None:
+    """Log the nodes that were demoted, or have returned, between two routing states of one scope."""
+    where = " in its site" if in_site else ""
+    for node in state.epochs:
+        if state.is_demoted(node) != before.is_demoted(node):
+            text = "is demoted" if state.is_demoted(node) else "coordinates its keys again"
+            log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
 
 
 def routes_of(
@@ -88,7 +117,7 @@ def routes_of(
         responsive=responsive if has_outage else frozenset(),
         has_run_anti_entropy=has_run_anti_entropy,
     )
-    # The tag covers both routing states. The shift keeps equal tags of the two from cancelling out.
+    # The tag is a digest of both routing states. The shift keeps equal tags from cancelling out.
     return replace(
         routes_in(cluster), tag=cluster.agreement.tag ^ (site.agreement.tag >> 1), site_routes=site_routes
     )

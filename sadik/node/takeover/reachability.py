@@ -4,8 +4,8 @@ Takeover counts a node as running while any path leads to it. Hop counts spread 
 with the number of nodes as infinity. A node reports a distance only if one of its peers needs it, so a crash
 or a clean network partition causes no extra messages.
 
-These are pure functions of the reports (``messages.py``). A node is ``down`` if this node has no link to it,
-and *indirect* if it is down but some peer has a path to it.
+These are pure functions of the reports (``messages.py``). ``situation.py`` defines down and reached. A node
+is *indirect* if it is down but some peer has a path to it.
 """
 
 from __future__ import annotations

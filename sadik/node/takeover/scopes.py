@@ -15,7 +15,7 @@ nothing.
                               (``backoff.py``) is over or some key may have no other coordinator
 
 Whom this node demotes, and when it returns, affects only latency. Safety rests on three rules of
-``agreement.py``, at the places that name them:
+``agreement.py``. ``service.py`` ensures the first, and this module's part in the others is marked by name:
 
 - Report-first rule: a node's *report* (its epochs and links) precedes its later messages on each link.
 - Handover rule: a node that *gains* a key, by becoming its coordinator, starts no update of it until the
@@ -23,12 +23,21 @@ Whom this node demotes, and when it returns, affects only latency. Safety rests 
 - Validation rule: no node waits for a demoted one, so that node asks the other primaries for conflicts
   before it acknowledges its updates in flight.
 
-``situation.py`` defines up, down, silent, overdue, reached, indirect, missing and unfit.
+``situation.py`` defines up, down, silent, overdue, reached, indirect, missing and unfit, and these inputs:
+
+| ``NodeSituation`` | meaning |
+|---|---|
+| ``grace_ns`` | about ``--takeover-ms``: how long a handover also waits for demoted nodes |
+| ``linking_ns`` | about ``--peer-timeout-ms``, which is longer: the time in which a healthy node links |
+| ``is_linking`` | this node got its first link less than ``linking_ns`` ago, so others may still come up |
+| ``was_paused`` | this process has lately not run, so a broken link may be its own fault |
+| ``is_behind`` | this node lacks data, or a peer has hints for it. That prolongs its backoff |
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from types import MappingProxyType
 
 import msgspec
 
@@ -52,11 +61,23 @@ from sadik.node.takeover.situation import NodeSituation
 class Scope:
     """The scope of the whole cluster. ``SiteScope`` overrides what differs within a site.
 
+    The epochs exist in three versions:
+
+    | version | is | is read to |
+    |---|---|---|
+    | ``merged_epochs`` | the newest: reports and ``step`` raise them | change this node's own state |
+    | ``next_state`` | ``merged_epochs`` within a ``step`` | build the routing inputs, and compare reports |
+    | ``agreement.state`` | *adopted* by the last ``step``; routes use it | pick suspects, and all else |
+
+    They are equal after a ``step``. The one place where safety depends on the difference is
+    ``_return_if_ready``: this node must adopt its demotion before it ends it.
+
     Args:
         updates: The updates that this node must drain before it demotes itself.
+        takeover_ns: ``--takeover-ms``, the unit of the backoff.
 
     Attributes:
-        merged_epochs: The greatest known epoch of each node. ``step`` copies them into the routing state.
+        merged_epochs: The greatest known epoch of each node.
         is_leaving: This node begins no updates, because it is about to demote itself.
         changed_ns: When the routing state last changed.
     """
@@ -67,12 +88,12 @@ class Scope:
         state: RoutingState,
         inputs: RoutingInputs,
         updates: EarlierUpdates,
-        timeout_ns: int,
+        takeover_ns: int,
         now_ns: int,
     ) -> None:
         self.merged_epochs = state.epochs
         self.agreement = Agreement(me, state, inputs)
-        self.backoff = DemotionBackoff(timeout_ns, now_ns)
+        self.backoff = DemotionBackoff(takeover_ns, now_ns)
         self.is_leaving = False
         self.changed_ns = self._started_ns = now_ns
         self._me = me
@@ -82,6 +103,7 @@ class Scope:
 
     @property
     def is_demoted(self) -> bool:
+        """True if this node is demoted in the adopted state."""
         return self.agreement.state.is_demoted(self._me)
 
     @property
@@ -101,7 +123,11 @@ class Scope:
         return demotes_me
 
     def step(self, situation: NodeSituation) -> UpdateAction:
-        """Demote suspects, demote or return this node, and recompute the routing inputs."""
+        """Demote suspects, demote or return this node, and adopt the resulting routing state.
+
+        The caller must then drain or validate the updates in flight, as the result says, and call
+        ``confirm_if_agreed`` before it publishes routes (``Takeover._step``).
+        """
         members = self._members(situation.view)
         self.merged_epochs = demoting(self.merged_epochs, self._suspects(situation, members))
         if is_demoted_epoch(self.merged_epochs.get(self._me, 0)):
@@ -109,10 +135,10 @@ class Scope:
             self._return_if_ready(situation, members)
         else:
             self._demote_self_if_needed(situation)
-        state = self._routing_state(situation)
-        if state != self.agreement.state:
+        next_state = self._next_state(situation)
+        if next_state != self.agreement.state:
             self.changed_ns = situation.now_ns
-        return self.agreement.adopt(state, self._routing_inputs(situation, state, members))
+        return self.agreement.adopt(next_state, self._routing_inputs(situation, next_state, members))
 
     def confirm_if_agreed(self, situation: NodeSituation) -> None:
         """Release the updates of gained keys once the members agree (handover rule)."""
@@ -126,13 +152,14 @@ class Scope:
         if situation.now_ns - self.changed_ns > situation.grace_ns:
             return True
         # For ``grace_ns``, responsive demoted members must agree too, because they may coordinate some keys.
+        # Giving up on them is safe, because they validate their updates.
         up = [node for node in situation.up if node in members]
         return all(agreement.agrees(node) or situation.is_silent(node) for node in up)
 
     def agrees(self, node: NodeId) -> bool:
         return self.agreement.agrees(node)
 
-    def _routing_state(self, situation: NodeSituation) -> RoutingState:
+    def _next_state(self, situation: NodeSituation) -> RoutingState:
         return RoutingState(self.merged_epochs, situation.view.layout.mark, situation.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
@@ -156,8 +183,8 @@ class Scope:
         if not (is_in_layout and self._may_demote(responsive, members)):
             self._awaited_since_ns = {}
             return []
-        state = self.agreement.state
-        down = [node for node in situation.down if node in members and not state.is_demoted(node)]
+        adopted = self.agreement.state
+        down = [node for node in situation.down if node in members and not adopted.is_demoted(node)]
         overdue = [node for node in up if node not in situation.reached]
         return overdue + self._failed(down, situation) + self._note_awaited(down, situation, members)
 
@@ -191,7 +218,7 @@ class Scope:
         return [node for node, since_ns in self._awaited_since_ns.items() if since_ns < cutoff_ns]
 
     def _routing_inputs(
-        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, next_state: RoutingState, members: Collection[NodeId]
     ) -> RoutingInputs:
         """Build the inputs from which each key's coordinator is computed."""
         view, reports = situation.view, self.agreement.reports
@@ -202,14 +229,14 @@ class Scope:
         indirect = distances(situation.down, peers.values(), len(view.nodes))
         return RoutingInputs(
             view,
-            demoted=frozenset(filter(state.is_demoted, [*situation.up, self._me])),
-            missing=self._missing(situation, state, members),
+            demoted=frozenset(filter(next_state.is_demoted, [*situation.up, self._me])),
+            missing=self._missing(situation, next_state, members),
             modes=situation.modes,
-            topology=topology_of(reached_by_node, indirect, state),
+            topology=topology_of(reached_by_node, indirect, next_state),
         )
 
     def _missing(
-        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, next_state: RoutingState, members: Collection[NodeId]
     ) -> frozenset[NodeId]:
         """Return the nodes that are down, and for which the updates of their keys must wait."""
         # A majority waits because it will soon demote them, while a minority continues without them. But
@@ -217,7 +244,9 @@ class Scope:
         # new waits too, instead of acting as a minority.
         if not (situation.is_linking or self._may_demote(situation.up, members)):
             return frozenset()
-        return frozenset(node for node in situation.down if node in members and not state.is_demoted(node))
+        return frozenset(
+            node for node in situation.down if node in members and not next_state.is_demoted(node)
+        )
 
     # This node.
 
@@ -242,9 +271,10 @@ class Scope:
         ):
             self.backoff.note_unhealthy(situation.now_ns)
             return
-        if not self.is_demoted:
-            # The demotion has only just been merged. The routing state must adopt it before this node
-            # returns, or else the updates in flight would escape the validation rule.
+        is_demotion_adopted = self.is_demoted
+        if not is_demotion_adopted:
+            # The demotion has only just been merged. If this step ended it, `adopt` would see no demotion,
+            # and the updates in flight would escape the validation rule.
             return
         has_waited = self.backoff.is_over(situation.now_ns, is_behind=situation.is_behind)
         if has_waited or self._is_needed(situation, members):
@@ -253,7 +283,7 @@ class Scope:
 
     def _is_connected(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Return True if this node is linked well enough to return, without being demoted again at once."""
-        state = self._routing_state(situation)
+        next_state = self._next_state(situation)
         # Only members demote each other, so this node need not reach the other nodes of the layout.
         non_members = {*situation.view.nodes}.difference(members)
         covered = {self._me, *situation.reached, *non_members}
@@ -264,7 +294,7 @@ class Scope:
             if reaches_more_members:
                 return False
             if node in members:
-                is_in_step = report.state.has_same_metadata(state) or state.is_demoted(node)
+                is_in_step = report.state.has_same_metadata(next_state) or next_state.is_demoted(node)
                 if self._me not in report.reached or not is_in_step:
                     return False
         return bool(situation.reached)
@@ -293,7 +323,7 @@ class SiteScope(Scope):
     """
 
     order: SiteOrder = NO_SITE_ORDER
-    failbacks: Mapping[bytes, FailbackState] = {}
+    failbacks: Mapping[bytes, FailbackState] = MappingProxyType({})
 
     @property
     def is_starting(self) -> bool:
@@ -309,7 +339,7 @@ class SiteScope(Scope):
         return super().agrees(node) or node not in self._members(self.agreement.inputs.view)
 
     def _members(self, view: View) -> Collection[NodeId]:
-        """Return this site's nodes, except those of version 0.4.0, which run such updates anywhere."""
+        """Return this site's nodes, except those of version 0.4.0, which have no site scope."""
         reports = self.agreement.reports
         # Site number 0 is this node's own site.
         here = [node for node, site in zip(view.nodes, view.sites, strict=True) if site == 0]
@@ -317,10 +347,11 @@ class SiteScope(Scope):
 
     def _may_demote(self, others: Collection[NodeId], members: Collection[NodeId]) -> bool:
         """Half of the site's nodes suffice, so that in a site of two either node can take over."""
-        return not is_node_majority({*members} - {self._me, *others}, members)
+        rest = {*members} - {self._me, *others}
+        return not is_node_majority(rest, members)
 
-    def _is_linking(self, situation: NodeSituation) -> bool:
-        """Return True if links may still come up, even if this node has none yet after its start.
+    def _may_links_come_up(self, situation: NodeSituation) -> bool:
+        """Like ``situation.is_linking``, but also true just after a start, before this node has any link.
 
         A local quorum may need no link, so such a node could otherwise coordinate before it hears from any
         peer.
@@ -330,13 +361,13 @@ class SiteScope(Scope):
         )
 
     def _routing_inputs(
-        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, next_state: RoutingState, members: Collection[NodeId]
     ) -> RoutingInputs:
         """Update ``order``, and add it, the unfit nodes and the failback states to the routing inputs."""
-        inputs = super()._routing_inputs(situation, state, members)
+        inputs = super()._routing_inputs(situation, next_state, members)
         self._update_order(situation, members, inputs.demoted)
         return inputs._replace(
-            site_order=self.order.sites, unfit=self._unfit(situation, state), failbacks=self.failbacks
+            site_order=self.order.sites, unfit=self._unfit(situation, next_state), failbacks=self.failbacks
         )
 
     def _update_order(
@@ -352,23 +383,27 @@ class SiteScope(Scope):
         if are_all_healthy and is_publisher and self.order.sites != situation.view.site_names:
             self.order = SiteOrder(self.order.version + 1, situation.view.site_names)
 
-    def _unfit(self, situation: NodeSituation, state: RoutingState) -> frozenset[NodeId]:
+    def _unfit(self, situation: NodeSituation, next_state: RoutingState) -> frozenset[NodeId]:
         """Return the nodes that may lack writes or refuse them. Routes skip a site with only such nodes."""
         reports = self.agreement.reports
         unfit = {node for node, report in reports.items() if report.is_starting or report.is_refilling}
-        # This is `is_starting` under the new state, which the agreement has not adopted yet.
-        is_starting = state.is_demoted(self._me) and self.backoff.reason == STARTING
+        # This is `is_starting` under `next_state`.
+        is_starting = next_state.is_demoted(self._me) and self.backoff.reason == STARTING
         if is_starting or situation.is_refilling:
             unfit.add(self._me)
         return situation.degraded | unfit
 
     def _missing(
-        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, next_state: RoutingState, members: Collection[NodeId]
     ) -> frozenset[NodeId]:
-        """Also wait for the nodes of other sites that may be about to count as up."""
-        missing = super()._missing(situation, state, members)
-        if self._is_linking(situation):
-            missing |= {node for node in situation.down if node not in members or not state.is_demoted(node)}
+        """Also wait for the nodes that may be about to count as up, including those of other sites."""
+        missing = super()._missing(situation, next_state, members)
+        if self._may_links_come_up(situation):
+            # A demoted member has lost its keys. But a demotion in another site moves keys only within that
+            # site, so its nodes count whether or not they are demoted.
+            in_other_sites = {node for node in situation.down if node not in members}
+            undemoted = {node for node in situation.down if not next_state.is_demoted(node)}
+            missing |= in_other_sites | undemoted
         if self.failbacks:
             # A new link carries the peer's report first, and the peer counts as up only after its gossip. So
             # a node of a fallback site can have reported its stale marks while it is still down. The keys
@@ -380,7 +415,7 @@ class SiteScope(Scope):
 
     def _is_connected(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Also require that a starting node has learned whether other sites keep hints for it."""
-        if self.is_starting and self._is_linking(situation):
+        if self.is_starting and self._may_links_come_up(situation):
             return False
         # A member that is reachable only indirectly would demote this node again at once.
         if not self.agreement.inputs.topology.indirect.isdisjoint(members):

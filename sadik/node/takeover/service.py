@@ -1,9 +1,9 @@
 """The takeover service: exchanges reports with the peers, and publishes the routes of the data path.
 
-A *report* (``ReportedView``) is a node's takeover view, and ``View`` is the layout with the live nodes. Every
-event (a peer's report, a tick, a change of links, layout, buckets or health) leads to ``_step``. That decides
-who is demoted in each *scope* (the cluster, and this node's site), sends this node's report, and gives the
-batch coordinator new ``Routes``. Its order follows from three rules of ``agreement.py``:
+A *step* (``_step``) decides who is demoted in each *scope* (the cluster, and this node's site), sends this
+node's *report* (``ReportedView``: its epochs and links), and gives the batch coordinator new ``Routes``.
+``Links`` calls a report a view, as in ``send_view``; otherwise ``view`` is the layout with the live nodes.
+The order within a step follows from three rules of ``agreement.py``:
 
 - Report-first rule: a report precedes all later messages on a link, and takes effect before they do.
 - Handover rule: a key's next coordinator waits until this node reports that it is *drained*, that is, has
@@ -11,13 +11,24 @@ batch coordinator new ``Routes``. Its order follows from three rules of ``agreem
 - Validation rule: no node waits for a demoted one, so that node asks the other primaries for conflicts
   before it acknowledges its earlier updates (``conflicts.py``).
 
+Each change of a step's inputs must lead to a step (``scheduling.py``). A new input needs one of these rows:
+
+| input | step comes from |
+|---|---|
+| layout, up and down nodes; routing modes | ``on_view``; ``on_bucket`` |
+| peers' reports, with their hints, marks and health | ``_on_peer_report``, ``_on_link_down`` |
+| write errors, stopping; lost data | ``health.on_change``; ``on_refill``, ``before_cache_drop`` |
+| this node's stale marks and anti-entropy | the methods for failover between sites |
+| overdue nodes, and so the reached ones | ``on_tick`` and ``_poll``, which look for them |
+| the time, silent nodes, earlier updates | every tick and poll, unless ``_is_settled`` |
+| speed, load, hints, ``is_complete``, ``is_warm`` | ``on_tick``, if ``_may_have_changed_silently`` |
+
 ``situation.py`` defines up, reached, overdue and similar terms, and ``site_failover.py`` the *stale marks*.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
@@ -49,18 +60,17 @@ from sadik.node.takeover.fitness import Fitness
 from sadik.node.takeover.held_commands import HeldCommands
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.modes import BucketModes
-from sadik.node.takeover.publishing import hinted_of, reason_of, routes_of
+from sadik.node.takeover.publishing import hinted_of, log_demotions, reason_of, reasons_of, routes_of
 from sadik.node.takeover.reachability import distances_to_report, suspected_of
+from sadik.node.takeover.scheduling import StepScheduler
 from sadik.node.takeover.scopes import Scope, SiteScope
 from sadik.node.takeover.site_failover import SiteFailover
 from sadik.node.takeover.situation import LostData, NodeSituation, is_last_primary
 
-log = logging.getLogger("sadik.members")
-
 EPOCHS: Final = "epochs"
 SITE_EPOCHS: Final = "site_epochs"
-"""The names of the stored values with the epochs of the two scopes."""
 MARKS: Final = "stale_replicas"
+"""The names on disk of the two scopes' epochs, and of this node's stale marks."""
 
 _MS: Final = 1_000_000
 _POLL_S: Final = 0.004
@@ -71,8 +81,6 @@ _GRACE_ROUND_TRIPS: Final = 3
 """The round trips that slow links add to ``NodeSituation.grace_ns``."""
 _ABANDON_DIVISOR: Final = 5
 """An unneeded request to an overdue replica is abandoned after this fraction of the peer timeout."""
-_TICK_COST_MAX: Final = 256
-"""Once a tick's steps times the number of nodes exceed this, reports are coalesced to save messages."""
 
 _Scope = TypeVar("_Scope", bound=Scope)
 
@@ -120,11 +128,13 @@ class Takeover:
         self._loop, self._resume_guard = asyncio.get_running_loop(), resume_guard
         self._view = view = batches.view
         self._modes = BucketModes(buckets)
-        self._earlier_updates = EarlierUpdates(batches, peers, self._update)
+        self._steps = StepScheduler(self._step, peers, lambda: len(self._view.nodes))
+        self._earlier_updates = EarlierUpdates(batches, peers, self._steps.run)
         self._cluster = self._load_scope(Scope, stored.get(EPOCHS), is_shared=not view.alone)
         self._site = self._load_scope(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         # The scopes in use. `_site` is among them only with several sites, but always merges reports.
         self._scopes: tuple[Scope, ...] = (self._cluster,)
+        # The cluster scope's dict, which `site_failover` reads too, so never rebind it. The site has its own.
         self._reports = self._cluster.agreement.reports
         self.site_failover = SiteFailover(
             self._me, buckets, self._reports, stored.get(MARKS), partial(persist, MARKS)
@@ -141,17 +151,16 @@ class Takeover:
         self._lost_data = LostData.NONE
         # No timeout runs and no earlier update is in flight, so ticks and polls need no step.
         self._is_settled = False
-        self._is_step_due = self._is_stepping = self._is_stopped = False
-        self._tick_cost = 0
+        self._is_stopped = False
         links.on_peer_view = self._on_peer_report
-        self._health.on_change.subscribe(self._update)
+        self._health.on_change.subscribe(self._steps.run)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
         self.on_demoted: Listeners[[]] = Listeners()
         peers.watch(lambda peer: None, self._on_link_down)
-        self._update()
+        self._steps.run()
 
     def _load_scope(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
-        """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
+        """Restore a scope from its stored epochs. This node starts demoted if the scope has others."""
         with reading("takeover epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingState).epochs
         view = self._view
@@ -178,13 +187,8 @@ class Takeover:
 
     def reasons(self) -> dict[NodeId, str]:
         """Return the demoted nodes of the layout, each with the reason."""
-        reasons = {}
-        for node, is_up in zip(self._view.nodes, self._view.up, strict=True):
-            if self._cluster.agreement.state.is_demoted(node):
-                report = self._own_report if node == self._me else self._reports.get(node)
-                reason = report.reason if report is not None and node not in self._overdue else ""
-                reasons[node] = (reason or "it is not responding") if is_up else "it is down"
-        return reasons
+        reports = {**self._reports, self._me: self._own_report}
+        return reasons_of(self._view, self._cluster.agreement.state, reports, self._overdue)
 
     def impaired(self) -> set[NodeId]:
         """Return the demoted nodes that are slow or have a broken link. The others only wait to return."""
@@ -208,23 +212,23 @@ class Takeover:
     def enable_site_failover(self) -> None:
         self.site_failover.is_enabled = True
         self._batches.quorums.on_failover_write = self._on_failover_write
-        self._update()
+        self._steps.run()
 
     def _on_failover_write(self, name: bytes) -> None:
         """Mark the skipped primaries of a bucket as stale, just before a write bypasses them."""
-        self.site_failover.mark(name, self.site_failover.unmarked.pop(name))
+        self.site_failover.mark(name, self.site_failover.to_mark.pop(name))
         # The routes must not change while a batch is being sent.
-        self._loop.call_soon(self._update)
+        self._loop.call_soon(self._steps.run)
 
     def needs_anti_entropy(self) -> bool:
-        """Return True if this node serves for unavailable replicas, and has not run anti-entropy since."""
+        """Return True if this node serves keys as a fallback site, and has yet to run anti-entropy."""
         routes = self._batches.routes
         servings = (routes.serving(self._buckets.get(name)) for name in self._modes.by_name)
         return any(serving and serving.needs_anti_entropy for serving in servings)
 
     def note_anti_entropy(self) -> None:
         self.site_failover.has_run_anti_entropy = True
-        self._update()
+        self._steps.run()
 
     def ready_to_return(self) -> set[NodeId]:
         """Return the fit nodes for which no hints wait; none unless this node reaches all running nodes."""
@@ -238,7 +242,7 @@ class Takeover:
         """Remove this node's stale marks on nodes that have caught up, and wait until its peers know."""
         if name in self.site_failover.marks:
             self.site_failover.unmark(name, {*nodes}.difference(self._others(are_up=False)))
-            self._update()
+            self._steps.run()
             # By the report-first rule, any round trip proves that the new report has arrived.
             call = partial(self._peers.call, timeout_ms=self._timeout_ns // _MS)
             await wait_all(call(node, Kind.CONFLICTS, PROBE) for node in self._members.linked())
@@ -251,11 +255,11 @@ class Takeover:
         if not self._others(are_up=True):
             self._first_link_ns = self._now_ns()
         self._view = view
-        self._update()
+        self._steps.run()
 
     def on_bucket(self, name: bytes) -> None:
         if self._modes.update(name):
-            self._update()
+            self._steps.run()
 
     def on_refill(self, *, is_in_flight: bool) -> None:
         """Note that this node has lost its data and is copying it back, or that it has finished."""
@@ -264,39 +268,39 @@ class Takeover:
         elif self._lost_data is LostData.NONE:
             # Otherwise ``before_cache_drop`` has already noted which data is lost.
             self._lost_data = LostData.ALL
-        self._update()
+        self._steps.run()
 
     def before_cache_drop(self, caches: Collection[bytes]) -> None:
         """Note that only some caches will be refilled, so that this node can keep serving its site."""
         is_local = any(self._modes.by_name.get(name, RoutingMode()).is_local for name in caches)
         if self._lost_data is not LostData.ALL:
             self._lost_data = LostData.ALL if is_local else LostData.CACHES
-        self._update()
+        self._steps.run()
 
     def on_tick(self, now_ns: int) -> None:
         """Find the overdue peers, and run a step unless the cluster is healthy and unchanged."""
         self._note_stall(now_ns)
         self._ticked_ns = now_ns
-        self._tick_cost = 0
+        self._steps.begin_tick()
         overdue = self._links.find_overdue(now_ns)
         self._fitness.compare_speed(len(self._reports))
         if overdue or self._overdue or not self._is_settled or self._may_have_changed_silently():
             self._overdue = overdue
-            self._update()
+            self._steps.run()
         self._links.flush_view()
         if self._overdue:
             before_ns = now_ns - self._timeout_ns // _ABANDON_DIVISOR
             self._batches.quorums.unanswered.abandon_unneeded(self._overdue, before_ns)
 
     def _may_have_changed_silently(self) -> bool:
-        """Return True if an input of ``_step`` that causes no event may have changed. Add new ones here."""
+        """Return True if an input of ``_step`` that causes no event may have changed."""
         report = self._own_report
         return bool(
             report is None
-            or self._has_deferred_report
-            # Backoffs, `is_complete` and `is_warm` matter only to a demoted node. `is_linking` matters only
-            # to a scope that is not settled, and to the failback states.
+            or self._steps.is_deferred
+            # Backoffs, `is_complete` and `is_warm` matter only to a demoted node.
             or any(scope.agreement.inputs.demoted or scope.is_demoted for scope in self._scopes)
+            # Some bucket has stale replicas. Its routes depend on the time since a start or a pause.
             or self._site.failbacks
             or self._fitness.is_slow
             or self._batches.overload()
@@ -306,7 +310,7 @@ class Takeover:
         )
 
     def _note_stall(self, now_ns: int) -> None:
-        """Detect from a late tick that this process was paused, and restart its backoff."""
+        """Detect from a late tick that this process was paused, and restart the wait before it returns."""
         if now_ns - self._ticked_ns > TICK_NS + self._takeover_ns:
             self._woke_ns = now_ns
             for scope in self._scopes:
@@ -322,7 +326,7 @@ class Takeover:
         overdue = self._links.find_overdue(now_ns)
         if overdue != self._overdue or not self._is_settled:
             self._overdue = overdue
-            self._update()
+            self._steps.run()
         self._held.resume_due(now_ns, self.is_silent)
         if self._held:
             self._poll_soon()
@@ -330,7 +334,7 @@ class Takeover:
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._site.agreement.reports.pop(node, None)
         if self._reports.pop(node, None) is not None:
-            self._update()
+            self._steps.run()
 
     def _on_peer_report(self, node: NodeId, payload: bytes) -> None:
         """Merge the report of another node. Raises ``ProtocolError``."""
@@ -350,41 +354,16 @@ class Takeover:
         if has_new_metadata and not report.state.has_same_metadata(self._cluster.agreement.state):
             # The peer has changed to a layout or buckets that this node does not know. Gossip with it.
             self._members.catch_up(node)
-        if was_just_demoted or self._tick_cost <= _TICK_COST_MAX:
-            # The queued replies arrived before this report, but perhaps after one that was deferred.
-            self._update(deliver_replies_first=not self._has_deferred_report)
+        if self._steps.is_coalescing and not was_just_demoted:
+            self._steps.defer()
         else:
-            # Defer the step. By the report-first rule, it must run before any further message is handled.
-            self._is_step_due = True
-            self._peers.before_next_messages(self._update)
+            # A report is handled on arrival, while replies queue until the end of the turn. So the queued
+            # replies arrived before this report, but perhaps after an earlier one whose step was deferred.
+            self._steps.run(replies_precede_reports=not self._steps.is_deferred)
 
     # Steps.
 
-    @property
-    def _has_deferred_report(self) -> bool:
-        return self._is_step_due and not self._is_stepping
-
-    def _update(self, *, deliver_replies_first: bool = False) -> None:
-        """Run a step. A reentrant call only makes the running loop repeat.
-
-        Args:
-            deliver_replies_first: The replicas' queued replies precede all unprocessed reports, so the
-                updates that they complete need no validation. Nothing arrives during the loop.
-        """
-        self._is_step_due = True
-        if self._is_stepping:
-            return
-        self._is_stepping = True
-        try:
-            while self._is_step_due:
-                self._is_step_due = False
-                self._peers.before_next_messages(None)
-                self._tick_cost += len(self._view.nodes)
-                self._step(deliver_replies_first=deliver_replies_first)
-        finally:
-            self._is_stepping = False
-
-    def _step(self, *, deliver_replies_first: bool) -> None:
+    def _step(self, replies_precede_reports: bool) -> None:
         # Forget the finished updates first, because a leaving node demotes itself once none is left.
         self._earlier_updates.advance()
         situation, disagreeing = self._situation(), self._batches.routes.disagreeing
@@ -392,12 +371,13 @@ class Takeover:
         # Track the updates before the report, which would otherwise claim that they are drained.
         if any(action is not UpdateAction.NONE for action in actions.values()):
             self._track_updates()
-        # The routes hold back gained keys while a state is unconfirmed, so confirm before publishing them.
+        # The routes hold back the keys that this node has gained until the handover rule is met, which
+        # *confirms* the routing state. So check that before publishing them.
         for scope in self._scopes:
             scope.confirm_if_agreed(situation)
         self._load.busy_peers = [node for node, report in self._reports.items() if report.is_busy]
-        # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later. The log must
-        # start, and the report must be sent, before `_publish_routes` lets updates use the new routes.
+        # `touched` logs the keys used here while a peer disagrees, to answer its CONFLICTS call later. The
+        # log must start, and the report be sent, before `_publish_routes` lets updates use the new routes.
         agreeing = [node for node in self._reports if all(scope.agrees(node) for scope in self._scopes)]
         self._batches.touched.update_peers(agreeing, self._reports)
         self._send_report(situation)
@@ -406,8 +386,9 @@ class Takeover:
         # peer with another layout or other buckets may pick other coordinators without waiting.
         has_new_disagreement = bool(self._batches.routes.disagreeing - disagreeing)
         for scope, action in actions.items():
+            # `awaits_layout`: this node is demoted and a peer has another layout, so neither would wait.
             if action is UpdateAction.VALIDATE or has_new_disagreement or scope.agreement.awaits_layout:
-                self._validate_updates(scope, deliver_replies_first=deliver_replies_first)
+                self._validate_updates(scope, replies_precede_reports=replies_precede_reports)
         self._is_settled = self._earlier_updates.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier_updates.is_empty:
             self._poll_soon()
@@ -422,7 +403,7 @@ class Takeover:
             self._apply_marks(situation)
             actions[self._site] = self._step_scope(self._site, situation)
             self.site_failover.note_routes(self._site.agreement.inputs)
-            self._batches.quorums.failover_buckets = self.site_failover.unmarked
+            self._batches.quorums.failover_buckets = self.site_failover.to_mark
         elif self.site_failover.marks or self._site.failbacks:
             # Only one site is left, so this drops the marks.
             self._apply_marks(situation)
@@ -486,24 +467,26 @@ class Takeover:
             self._backdating.raise_fence(self._members.health.clocks_ms())
         if state.epochs == before.epochs:
             return
-        # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
+        # Both errors mean that the engine refused the write. Such a node acknowledges no update either.
         with suppress(InvalidRequest, StorageError):
             self._persist(
                 SITE_EPOCHS if is_site else EPOCHS, encode(RoutingState(state.epochs, layout=0, buckets=0))
             )
-        where = " in its site" if is_site else ""
-        for node in state.epochs:
-            if state.is_demoted(node) != before.is_demoted(node):
-                text = "is demoted" if state.is_demoted(node) else "coordinates its keys again"
-                log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
+        log_demotions(before, state, in_site=is_site)
         if scope.is_demoted and not before.is_demoted(self._me):
             if not is_site:
                 self._load.demotions.value += 1
             scope.backoff.begin(situation.self_demotion_reason or SUSPECTED, situation.now_ns)
 
-    def _validate_updates(self, scope: Scope, *, deliver_replies_first: bool) -> None:
-        """Hold back the replies of updates that another coordinator may have missed (validation rule)."""
-        if deliver_replies_first:
+    def _validate_updates(self, scope: Scope, *, replies_precede_reports: bool) -> None:
+        """Hold back the replies of updates that another coordinator may have missed (validation rule).
+
+        Suppose that one turn brings replica B's acknowledgement of an update, and then B's report that this
+        node is demoted. By the report-first rule, B stored the update before it served a new coordinator. So
+        if such acknowledgements complete the quorum, the update needs no validation, and they go first.
+        """
+        if replies_precede_reports:
+            # This runs the handlers of all queued messages. A step that they request follows this one.
             self._peers.deliver()
             self._earlier_updates.advance()
         epoch, routes = scope.agreement.state.epochs.get(self._me, 0), self._batches.routes
@@ -530,7 +513,7 @@ class Takeover:
     # Sending the report and publishing the routes.
 
     def _send_report(self, situation: NodeSituation) -> None:
-        """Build this node's report, and send it to all peers if it has changed."""
+        """Send this node's report to all peers if it has changed. ``messages.py`` explains its fields."""
         site, failover = self._site, self.site_failover
         stale = failover.all_marked() if site in self._scopes else set()
         peers = {peer: self._reports[peer] for peer in situation.up if peer in self._reports}
@@ -555,7 +538,8 @@ class Takeover:
         )
         if report != self._own_report:
             self._own_report = report
-            self._links.send_view(encode(report), is_lazy=self._tick_cost > _TICK_COST_MAX)
+            # A lazy report waits for the link's next message, or for `flush_view` in `on_tick`.
+            self._links.send_view(encode(report), is_lazy=self._steps.is_coalescing)
 
     def _publish_routes(self, situation: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""

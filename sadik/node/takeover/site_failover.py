@@ -10,12 +10,15 @@ site must not simply resume. ``service.py`` applies these rules:
 * A mark lasts until a failback in which its holder takes part (``node/keyspace/failback.py``), or until it
   means nothing, because its node has left or its bucket has no site quorums. No timer or restored link
   removes it.
+* The exception is a link to a node older than 0.6.0, which ignores marks. This node then deletes its marks,
+  so the usual site resumes at once and may lack writes until anti-entropy (``docs/sites.md``).
 
 The fallback site may itself lack writes that a third site has. So its reads include the primaries of all
 sites until it has run anti-entropy with them (``node/keyspace/fallback_site_repair.py``). Any change of the
 available nodes voids that anti-entropy round.
 
-``situation.py`` defines up, down, reached, indirect, running, missing and unfit.
+The nodes are *meshed* if all running ones are linked to each other. ``situation.py`` defines up, down,
+reached, indirect, running, missing and unfit.
 """
 
 from __future__ import annotations
@@ -42,16 +45,17 @@ class SiteFailover:
     """Holds this node's stale marks, and derives from them and the peers' marks which nodes to bypass.
 
     In each takeover step, ``step`` provides an input of the site's routes, and ``note_routes`` then gets the
-    result. So ``step`` sees the ``unmarked`` of the previous routes, which are still in use.
+    result. So ``step`` sees the ``to_mark`` of the previous routes, which are still in use.
 
     Args:
         reports: The latest report of each linked node.
         stored: The last value given to ``persist``.
 
     Attributes:
-        is_enabled: This node can take part in a failback. Marks are used only if all linked nodes can.
+        is_enabled: This node can take part in a failback, so it may set and report marks. It is False in the
+            first step after a start, until ``failback.py`` is set up.
         marks: This node's own marks.
-        unmarked: By bucket, the primaries that the next write will mark.
+        to_mark: By bucket, the primaries that the next write will mark.
         bypassed: By bucket, the stale nodes that this node's routes avoid.
         has_run_anti_entropy: This node has run anti-entropy with all live replicas since ``on_change`` was
             last called.
@@ -69,7 +73,7 @@ class SiteFailover:
         with reading("list of stale replicas"):
             self.marks: Marks = {} if stored is None else decoded(stored, _StoredMarks).marks
         self.is_enabled = False
-        self.unmarked: dict[bytes, frozenset[NodeId]] = {}
+        self.to_mark: dict[bytes, frozenset[NodeId]] = {}
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
         self._me = me
         self._buckets = buckets
@@ -115,27 +119,27 @@ class SiteFailover:
                 self._persist(encode(_StoredMarks(marks)))
 
     def note_routes(self, inputs: RoutingInputs) -> None:
-        """Take the site's new routing inputs, and update ``has_run_anti_entropy`` and ``unmarked``."""
+        """Take the site's new routing inputs, and update ``has_run_anti_entropy`` and ``to_mark``."""
         unlinked = inputs.missing | inputs.topology.indirect
         availability = inputs.view.layout.mark, inputs.view.up, unlinked, inputs.unfit, inputs.modes
         if availability != self._availability:
             self._availability = availability
             self.has_run_anti_entropy = False
             self.on_change()
-        uses_marks = self.is_enabled and not self._has_old_peer
-        if (inputs, self.marks, uses_marks) != self._routed_by:
-            self._routed_by = inputs, self.marks, uses_marks
-            self.unmarked = self._find_unmarked(inputs) if uses_marks else {}
+        may_mark = self.is_enabled and not self._has_old_peer
+        if (inputs, self.marks, may_mark) != self._routed_by:
+            self._routed_by = inputs, self.marks, may_mark
+            self.to_mark = self._find_to_mark(inputs) if may_mark else {}
 
-    def _find_unmarked(self, inputs: RoutingInputs) -> dict[bytes, frozenset[NodeId]]:
+    def _find_to_mark(self, inputs: RoutingInputs) -> dict[bytes, frozenset[NodeId]]:
         """Return by bucket the primaries that routes skip for a later site, and that have no mark yet."""
         if all(inputs.view.up) and not inputs.unfit:
             return {}
         # Buckets with the same routing rule skip the same primaries, which are expensive to compute.
         rules = {name: inputs.rule(self._buckets.get(name)) for name in inputs.modes}
         skipped = {rule: inputs.primaries_to_mark_stale(rule) for rule in set(rules.values())}
-        unmarked = {name: skipped[rule].difference(self.marks.get(name, ())) for name, rule in rules.items()}
-        return {name: nodes for name, nodes in unmarked.items() if nodes}
+        to_mark = {name: skipped[rule].difference(self.marks.get(name, ())) for name, rule in rules.items()}
+        return {name: nodes for name, nodes in to_mark.items() if nodes}
 
     def step(
         self, situation: NodeSituation, cluster: RoutingInputs, *, is_starting: bool
@@ -149,11 +153,13 @@ class SiteFailover:
             cluster: The routing inputs of the cluster's scope.
             is_starting: This node has been demoted in its site ever since it started.
         """
-        # The nodes are *meshed* if all running ones are linked. A peer's report may arrive before the peer
-        # counts as up, and the topology then omits that peer's broken links, so that case does not count.
+        # A peer's report may arrive before the peer counts as up. The topology then omits that peer's broken
+        # links, so the nodes do not count as meshed yet.
         is_meshed = not cluster.topology.broken and self._reports.keys().isdisjoint(situation.down)
         running = {self._me, *situation.up, *cluster.topology.indirect}
         was_away = is_starting or situation.was_paused
+        # Just after a start or a first link, a node that seems down may only have no link yet.
+        may_links_come_up = is_starting or situation.is_linking
         bypassed, failbacks = {}, {}
         for name, holders in self.by_bucket().items():
             mode = situation.modes.get(name)
@@ -166,27 +172,33 @@ class SiteFailover:
             bypassed[name] = self._to_bypass(
                 name, stale, has_home=has_home, is_meshed=is_meshed, was_away=was_away
             )
-            if is_starting or situation.is_linking or not running.isdisjoint(stale):
+            may_stale_node_run = may_links_come_up or not running.isdisjoint(stale)
+            if may_stale_node_run:
+                # A home has one order for all sites, so updates wait until the bypassed nodes have yielded.
+                # Those yield only once meshed. Until then each side of the partition serves its own clients.
+                must_yield = has_home and is_meshed
                 failbacks[name] = FailbackState(
                     stale=stale,
                     bypassed=bypassed[name],
+                    # Until the failback, a quorum needs the replies of all primaries among these nodes.
                     voters=frozenset([self._me, *situation.reached]) - situation.degraded,
-                    # With a home, a bypassed node may still be coordinating the same keys, so updates wait.
-                    is_contested=has_home
-                    and is_meshed
-                    and not self._have_yielded(name, bypassed[name], situation),
+                    is_contested=must_yield and not self._have_yielded(name, bypassed[name], situation),
                 )
         self.bypassed = bypassed
         return failbacks
 
     def _do_marks_apply(self, mode: RoutingMode, situation: NodeSituation) -> bool:
+        """Return False if a bucket's marks must be deleted.
+
+        This ignores ``is_enabled``, because the stored marks must survive the first step after a start.
+        """
         return mode.is_local and len(situation.view.site_names) > 1 and not self._has_old_peer
 
     def _update_marks(self, name: bytes, stale: frozenset[NodeId], situation: NodeSituation) -> None:
         """Drop a bucket's marks on nodes that have left the layout, and copy some of the peers' marks."""
         self.unmark(name, {*self.marks.get(name, ())}.difference(situation.view.nodes))
         # Copy the marks on nodes that this node's routes skip too, so that they outlive their first holder.
-        self.mark(name, stale.intersection(self.unmarked.get(name, ())))
+        self.mark(name, stale.intersection(self.to_mark.get(name, ())))
 
     def _to_bypass(
         self, name: bytes, stale: frozenset[NodeId], *, has_home: bool, is_meshed: bool, was_away: bool
@@ -197,21 +209,30 @@ class SiteFailover:
         Each then has writes that the other lacks. If the home yielded as soon as one link came back, the
         fallback site might be unable to read the home's writes. So it yields only once the nodes are meshed.
 
+        | case | bypassed |
+        |---|---|
+        | ``was_away`` | all: this node has served no clients meanwhile, so it can yield at once |
+        | home, meshed | all |
+        | home, not meshed | those that this node has marked itself, or already bypasses |
+        | no home | those, and all but this node: its site keeps serving its clients despite a peer's mark |
+
+        A bypassed node stays so while it is stale. Otherwise a broken link would return its keys to it
+        without a failback.
+
         Args:
-            was_away: This node has just started or was paused, so it has served no clients meanwhile.
+            was_away: This node has just started, or was paused.
         """
         if was_away or (has_home and is_meshed):
             return stale
         bypassed_or_marked = stale & {*self.bypassed.get(name, ()), *self.marks.get(name, ())}
         if has_home:
             return bypassed_or_marked
-        # Without a home, each site serves its own clients, so a peer's mark does not make this node yield.
         return bypassed_or_marked | (stale - {self._me})
 
     def _have_yielded(self, name: bytes, bypassed: frozenset[NodeId], situation: NodeSituation) -> bool:
         """Return True if all reached, bypassed nodes have yielded a bucket, and drained their updates."""
-        rivals = bypassed.intersection(situation.reached, self._reports)
-        return all(name in self._reports[node].yielded and self._reports[node].is_drained for node in rivals)
+        reached = bypassed.intersection(situation.reached, self._reports)
+        return all(name in self._reports[node].yielded and self._reports[node].is_drained for node in reached)
 
     def _stale(
         self, situation: NodeSituation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool

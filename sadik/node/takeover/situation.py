@@ -46,7 +46,8 @@ class NodeSituation(NamedTuple):
         is_last_primary: Returns whether some key of this node has no other primaries than the given nodes.
         modes_digest: The digest of ``modes``, the buckets' routing modes (``modes.py``).
         linking_ns: The time within which a link to a healthy node comes up.
-        grace_ns: The time for which gained keys also wait for a demoted node.
+        grace_ns: The time for which an unconfirmed routing state also waits for responsive demoted nodes.
+            Safety does not depend on it (``agreement.py``).
         is_linking: This node's first link is so new that others may still come up.
         was_paused: This process did not run for a while lately, so a broken link may be its own fault.
         self_demotion_reason: Why this node should demote itself, or ``""``.

@@ -153,5 +153,5 @@ def test_one_node_brings_a_partition_to_a_site_that_lacks_it():
 )
 def test_all_voters_count_while_the_first_site_has_only_stale_replicas(stale, voters, need, count):
     targets, names = targets_of(), ([SIX.names[number] for number in numbers] for numbers in (stale, voters))
-    joint = site_quorums.joint_quorums(targets, local_of(targets), targets.sites, *names)
+    joint = site_quorums.failback_quorums(targets, local_of(targets), targets.sites, *names)
     assert (joint.needs[0], joint.voters[0].sum()) == (need, count)

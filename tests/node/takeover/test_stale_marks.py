@@ -52,7 +52,7 @@ class Node:
         self.site_failover.note_routes(
             RoutingInputs(situation(self.me, down).view, modes=MODES, unfit=frozenset(unfit))
         )
-        return self.site_failover.unmarked
+        return self.site_failover.to_mark
 
 
 def broken(*ends):
