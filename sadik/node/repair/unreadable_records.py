@@ -123,12 +123,13 @@ class UnreadableRecords:
         # Read the key again, because a client may have written it while the replicas were asked.
         if self._is_readable(digest):
             return _Outcome.RESOLVED
-        engine = self._local_replica.engine
         # The replicas have shown that they lack the key only if they were compared with an unreadable record.
-        # Otherwise they may have an equal version set.
-        is_absent_elsewhere = not local.is_readable
+        # If it became unreadable later, they may have an equal version set.
+        if local.is_readable:
+            return _Outcome.RETRY
+        engine = self._local_replica.engine
         # `is_rotten` is False for an I/O error, which may be transient.
-        if is_absent_elsewhere and self.may_give_up(local.space) and engine.is_rotten(digest):
+        if self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
             log.warning("removed the corrupt record %s: no other replica has it", digest.hex())

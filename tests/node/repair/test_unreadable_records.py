@@ -211,6 +211,21 @@ def test_the_same_is_not_nothing() -> None:
     run(scenario)
 
 
+def test_a_record_that_rots_while_the_replicas_are_asked_is_not_lost() -> None:
+    """The others have it, so purging and rebalancing must still wait for its repair."""
+
+    async def scenario(cluster: ExchangeCluster) -> None:
+        first = only_copy(cluster)
+        for side in cluster.sides.values():
+            side.put(KEY, one(8, 1))
+        listen(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
+        await cluster.repair(cluster.names[0])
+        assert first.trees.unreadable == {address(KEY): False}
+        assert cluster.services[cluster.names[0]].last_round_for_proof == 0
+
+    run(scenario)
+
+
 def test_a_node_in_doubt_does_not_say_that_it_has_nothing() -> None:
     """It may have had the key."""
 
