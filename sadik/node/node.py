@@ -323,7 +323,7 @@ class Node:
             throttle=Throttle(self.throttle_controller),
             refill=self._refill,
             accept_lost_regions=lambda: accept_lost_regions(
-                store, members.proofs, self.proofs, Throttle(self.throttle_controller)
+                store, members.proofs, self.proofs, Throttle(self.throttle_controller), self.sync.on_disk
             ),
         )
         self.takeover = Takeover(

@@ -507,6 +507,17 @@ def cold_reads_of(engine: Engine) -> ColdReads:
     return engine.cold_reads if isinstance(engine, LogEngine) else ColdReads()
 
 
+def unverified_entries(engine: LogEngine, digests: bytes) -> list[Entry]:
+    """Read records as ``entries`` would after ``accept_loss``, but leave the engine ``in_doubt``."""
+    index = engine._keydir
+    unverified_below = index.unverified_below
+    index.unverified_below = 0
+    try:
+        return engine.entries(digests)
+    finally:
+        index.unverified_below = unverified_below
+
+
 def _appender_of(engine: LogEngine) -> Appender:
     """Return the engine's appender with its C type, which an ordinary class cannot declare."""
     return engine._appender

@@ -7,6 +7,7 @@ import random
 import pytest
 
 from sadik.client.contexts import covers, seen_by
+from sadik.errors import StorageFull
 from sadik.members.proof_record import OLD_COPY, ProofRecord
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.cluster import entries_of
@@ -300,7 +301,7 @@ def test_a_restore_brings_lost_records_and_those_of_other_clusters(is_own):
     run(scenario())
 
 
-def test_a_lost_segment_brings_no_deleted_value_back():
+def lose_the_segment_of_a_purged_delete(*, removal_fails):
     async def scenario():
         async with proving(storage={"compaction_bytes_per_second": 0}) as cluster:
             for key in (b"gone", b"stays"):
@@ -315,11 +316,32 @@ def test_a_lost_segment_brings_no_deleted_value_back():
             for path in set(disk.paths()) - before:
                 if "/log/" in path:
                     disk.lose(path)
-            assert (await cluster.restart("n3")).engine.in_doubt
+            engine = (await cluster.restart("n3")).engine
+            assert engine.in_doubt
+            if removal_fails:
+                errors = []
+
+                def refuse(digests):
+                    errors.append(StorageFull("the disk is full"))
+                    raise errors[-1]
+
+                engine.remove_many = refuse
+                await cluster.wait_until(lambda: errors, within_s=600)
+                assert engine.in_doubt
+                del engine.remove_many
+                await cluster.wait_until(lambda: not engine.in_doubt, within_s=600)
             await forget(cluster)
             assert (holders(cluster, b"gone"), holders(cluster, b"stays")) == ([], cluster.names)
 
     run(scenario())
+
+
+def test_a_lost_segment_brings_no_deleted_value_back():
+    lose_the_segment_of_a_purged_delete(removal_fails=False)
+
+
+def test_a_lost_segment_stays_in_doubt_until_its_deleted_values_are_removed():
+    lose_the_segment_of_a_purged_delete(removal_fails=True)
 
 
 def test_a_session_takes_a_forgotten_delete_for_no_stale_read():

@@ -55,7 +55,7 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
 
     run(
         unverified_keys.accept_lost_regions(
-            store, member.proofs, member.participant, SimpleNamespace(rest=rest)
+            store, member.proofs, member.participant, SimpleNamespace(rest=rest), lambda ticket: member.sync()
         )
     )
     left = {versions.decode(entry.value)[1][0].payload for entry in store.engine.scan(b"", LAST_DIGEST, 9)}
@@ -81,7 +81,7 @@ def test_a_single_node_keeps_its_doubted_records():
 
     run(
         unverified_keys.accept_lost_regions(
-            store, member.proofs, member.participant, SimpleNamespace(rest=rest)
+            store, member.proofs, member.participant, SimpleNamespace(rest=rest), lambda ticket: member.sync()
         )
     )
     (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
