@@ -188,7 +188,7 @@ def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
 def old_records_are_taken_for_lost_ones() -> Iterator[None]:
     """A backup or a damaged log has a value whose delete is forgotten, and the cluster takes it back."""
 
-    async def none_is_outdated(*arguments: Any) -> Any:
+    async def none_is_outdated(*arguments: Any, **options: Any) -> Any:
         return lambda item: False
 
     with replaced(ProofParticipant, "outdated_since", none_is_outdated):

@@ -33,7 +33,7 @@ from sadik.comms.endpoint import Endpoint, replies_in
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
-from sadik.errors import InvalidRequest, SadikError
+from sadik.errors import InvalidRequest, SadikError, Unavailable
 from sadik.ids import NodeId, stamp_ms
 from sadik.kernels import digest, versions
 from sadik.members.membership import Membership
@@ -140,11 +140,13 @@ class ProofParticipant:
         if self._now_ms() < stamp_ms(self._store.proven_outside_census):
             self.suspend()
 
-    async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
+    async def outdated_since(self, made_ms: int, *, needs_all: bool = False) -> Callable[[Item], bool]:
         """Suspend purging on all reachable members, before records from an old copy of the data return.
 
         Args:
             made_ms: The time at which the copy was made.
+            needs_all: Raise ``Unavailable`` unless all nodes of the layout answer. A caller that destroys the
+                outdated records needs this, whereas a restore leaves them in its backup.
         Returns:
             A predicate for the records that must not be restored. A replica that has lost no data since that
             time either has such a record already, or has purged its tombstone. A member that does not
@@ -152,6 +154,8 @@ class ProofParticipant:
         """
         members = self._members
         replies = await self._suspend_all()
+        if needs_all and (silent := {*members.view.nodes} - replies.keys()):
+            raise Unavailable(f"node {min(silent)} has not reported whether it has lost data")
         # A node that has just joined may not have heard of the horizon yet.
         self._proof_record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
         damaged = _damaged_since(replies, made_ms)

@@ -46,6 +46,8 @@ async def accept_lost_regions(
 
     Args:
         on_disk: Returns once the engine's write with this ticket is durable.
+    Raises:
+        StorageError, Unavailable: The loss is not accepted yet.
     """
     engine = store.engine
     # Tombstones below this timestamp may have been purged here, by a proof or by age.
@@ -64,7 +66,7 @@ async def accept_lost_regions(
     # This asks all members when they last lost data, and suspends their purging. It returns the test of the
     # module's docstring, which checks a record's age against all kinds of purges. The argument only says from
     # when losses count. If only caches have purged, it is 0, so all losses count, which keeps more records.
-    was_deleted = await participant.outdated_since(stamp_ms(last_purge))
+    was_deleted = await participant.outdated_since(stamp_ms(last_purge), needs_all=True)
     read: Callable[[bytes], Sequence[Entry]]
     if isinstance(engine, LogEngine):
         read = partial(unverified_entries, engine)

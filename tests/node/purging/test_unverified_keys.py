@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from sadik.errors import Unavailable
 from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.proof_record import Proof
@@ -86,3 +87,23 @@ def test_a_single_node_keeps_its_doubted_records():
     )
     (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
     assert versions.decode(entry.value)[1][0].payload == b"only copy"
+
+
+def test_no_record_is_removed_on_the_word_of_a_replica_that_has_not_answered():
+    """That replica may have lost the record too, which makes this copy the last one."""
+    member = Member(DoubtingEngine())
+    put(member.store, b"doubted-1", b"last copy")
+    member.clock.pass_ms(1000)
+    member.proofs.forgotten = Proof(1, timestamp_at(member.clock.wall_ms()))
+    member.linked = list
+
+    async def rest(worked_ns):
+        pass
+
+    accepting = unverified_keys.accept_lost_regions(
+        member.store, member.proofs, member.participant, SimpleNamespace(rest=rest), lambda _: member.sync()
+    )
+    with pytest.raises(Unavailable, match="node n2"):
+        run(accepting)
+    assert not member.store.engine.is_accepted
+    assert len(member.store.engine.scan(b"", LAST_DIGEST, 9)) == 1
