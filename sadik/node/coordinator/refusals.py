@@ -70,8 +70,8 @@ def leave_to_slow_path(batch: columns.Batch, first: int) -> None:
 def _unlink_ended_writes(batch: columns.Batch, stop: int) -> None:
     """Make ``Batch.latest`` point to writes that stay in the batch, for the operations before ``stop``.
 
-    Take GET, SET, SET of one key, of which only the last is ended. The GET must know that the batch writes
-    its key, so that it does not see that SET in a replica's reply, or repair the replica (``reads/``).
+    Take GET, SET, SET of one key, of which only the last is ended. Read repair must still find that the
+    batch has written the key, and skip it (``reads/read_repair.py``).
 
     ``previous`` needs no change. An ended write has no version set, so the kernel and ``PendingBatch.after``
     skip it.
@@ -121,8 +121,8 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
         if has_resolver and not all(kind & columns.CONTEXTS for kind in batch.kinds[span.first : span.stop]):
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
-            # The bucket may have other spans in this batch, which stay. Only those before this one could take
-            # an ended write for a later write of their record.
+            # The bucket may have other spans in this batch, which stay. An ended write that stays linked to
+            # a later span can only cause a needless read repair, or skip one.
             _unlink_ended_writes(batch, stop=span.first)
         must_wait = span.bucket.is_paused if is_from_clients else span.bucket.is_sealed
         if must_wait:

@@ -345,9 +345,7 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     if merged is None:
         return pending.after(i)
     merged = _without_later_increments(batch, i, merged)
-    # ``Batch.latest`` has the index of the batch's last write to the same record, or -1.
-    last_write = memoryview(batch.latest).cast("i")[i]
-    final_set = batch.set(last_write) if last_write > i else b""
+    final_set = _final_set_after(batch, i)
     has_later_writes = bool(final_set) and versions.merge(merged, final_set) == merged
     if not has_later_writes:
         return merged
@@ -355,6 +353,18 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     if batch.kinds[i] == columns.CONTEXT_GET:
         merged = _with_context_before(merged, local_set, final_set)
     return _without_later_writes(merged, local_set, final_set)
+
+
+def _final_set_after(batch: columns.Batch, i: int) -> bytes:
+    """Return the last version set that the batch writes to a read's record after it; ``b""`` if none."""
+    # ``latest`` has the index of the batch's last write to the same record, and ``previous`` that of the
+    # preceding one, or -1. A write may have stored nothing, such as the second of two DELETEs.
+    write, previous_write = memoryview(batch.latest).cast("i")[i], memoryview(batch.previous).cast("i")
+    while write > i:
+        if written := batch.set(write):
+            return written
+        write = previous_write[write]
+    return b""
 
 
 def _without_later_writes(merged: bytes, local_set: bytes, final_set: bytes) -> bytes:

@@ -137,6 +137,7 @@ def merge_first(cluster: Cluster, name: str) -> None:
         ("GET; SET 7; GET; SET 8", [bulk(b"46"), b"+OK\r\n", bulk(b"7"), b"+OK\r\n"]),
         ("GET; INCR; INCR; GET", [bulk(b"46"), b":47\r\n", b":48\r\n", bulk(b"48")]),
         ("EXISTS; DEL; EXISTS", [b":1\r\n", b":1\r\n", b":0\r\n"]),
+        ("GET; DEL; DEL", [bulk(b"46"), b":1\r\n", b":0\r\n"]),
     ],
 )
 def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_already(pipeline, replies):
