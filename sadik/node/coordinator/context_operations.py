@@ -100,7 +100,7 @@ class ContextOperations:
         # The kernel has enforced the hard limit on siblings, so the usual put needs no further check.
         if siblings_max < _SIBLINGS_MAX or len(record.encoded) > self._set_bytes_max:
             check_version_set(record.encoded, self._set_bytes_max, siblings_max)
-        return answer or b"", versions.keep_newest(record.encoded) if bucket.lww else record.encoded
+        return answer or b"", record.encoded
 
 
 def _record(

@@ -118,6 +118,9 @@ class Contexts:
             record.put(value, expires_at_ms, metadata, covers)
         own_values = 0 if value is None else 1
         has_siblings = covers is not None and len(record.siblings()) > own_values
+        # The limits on siblings and bytes must not count a value that has lost.
+        if covers is not None and self._store.bucket(record.bucket).lww:
+            record.keep_newest()
         return None if has_siblings else self.encode(record)
 
 

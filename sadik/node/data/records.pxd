@@ -53,6 +53,7 @@ cdef class Record:
     cpdef rewrite(self, payload, expires_if_new_ms)
     @cython.locals(encoded=cython.p_char)
     cdef bytes _metadata(self)
+    cpdef keep_newest(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
     cdef _renew_head(self, expires_at_ms, bint field_expiry_flag)

@@ -360,6 +360,12 @@ class Record:
         """
         self._write(payload, expires_at_ms, metadata, covers)
 
+    def keep_newest(self) -> None:
+        """Drop all siblings but the newest, as an ``lww`` bucket does."""
+        newest = versions.keep_newest(self.encoded)
+        if newest != self.encoded:
+            self._change_to(newest, ends_key=False)
+
     def rewrite(self, payload: bytes, expires_if_new_ms: int) -> None:
         """Replace the value, and keep its expiry and metadata. Raises as ``value`` and ``put``."""
         self._glance()

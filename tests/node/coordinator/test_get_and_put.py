@@ -17,8 +17,9 @@ from sadik.errors import (
 )
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
+from tests.api.resp_node import bulk
 from tests.network import in_virtual_time
-from tests.node.cluster import Cluster, core_cluster
+from tests.node.cluster import BUCKET, Cluster, core_cluster
 
 KEY = b"key"
 LOCAL_AND_FORWARDED = pytest.mark.parametrize("count", [1, 4])
@@ -42,6 +43,25 @@ async def test_delete_spares_values_that_its_context_has_not_seen(count):
         assert (await node.get(KEY, bucket=b"other")).values == []
         assert await node.delete(KEY, context)
         assert (await node.get(KEY)).values == []
+
+
+@pytest.mark.parametrize(
+    "limits", [{"siblings_max": 1}, {"value_bytes_max": 200_000, "set_bytes_max": 300_000}]
+)
+@in_virtual_time
+async def test_a_value_that_loses_in_an_lww_bucket_counts_against_no_limit(limits):
+    values = [letter * 200_000 for letter in (b"a", b"b", b"c")]
+    async with Cluster(1, limits=limits) as cluster:
+        cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(lww=True))
+        client = cluster.connect("n1")
+        for value in values[:2]:
+            assert not (await client.call(b"SADIK.PUT", KEY, b"", value)).startswith(b"-")
+        assert await client.call(b"GET", KEY) == bulk(values[1])
+        # A transaction runs in the command's handler.
+        await client.call(b"MULTI")
+        await client.call(b"SADIK.PUT", KEY, b"", values[2])
+        assert await client.call(b"EXEC") == b"*1\r\n$-1\r\n"
+        assert await client.call(b"GET", KEY) == bulk(values[2])
 
 
 @LOCAL_AND_FORWARDED
