@@ -150,9 +150,7 @@ def _quorums_of(
     """Return the requirements of one bucket, given the processes that lack some of its writes."""
     sizes = quorum_sizes_of(properties, None, after.n)
     r_and_w, site_count = (sizes.r, sizes.w), len(set(before.sites))
-    # R and W are numbers or these two symbols. ``LOCAL`` stands for a majority in the largest site.
-    by_symbol = {quorum.LOCAL: int(_copies_by_site(after).max()) // 2 + 1, quorum.EACH: after.n // 2 + 1}
-    replicas_needed = max(by_symbol.get(need, need) for need in r_and_w)
+    replicas_needed = max(_replies_for(need, after) for need in r_and_w)
     quorums: _Quorums = {}
 
     def require(noun: str, count: Callable[[Targets], _Counts], needed: int) -> None:
@@ -169,9 +167,17 @@ def _quorums_of(
     if before.also and after.also:
         # During rebalancing, ``also`` has the new replicas.
         sizes = quorum_sizes_of(properties, None, after.also.n)
-        quorums["live new replica"] = _Quorum(_answering(before.also), _answering(after.also), sizes.w)
+        needed = _replies_for(sizes.w, after.also)
+        quorums["live new replica"] = _Quorum(_answering(before.also), _answering(after.also), needed)
         quorums["live new primary replica"] = _Quorum(_live(before.also), _live(after.also), sizes.pw)
     return quorums
+
+
+def _replies_for(need: int, targets: Targets) -> int:
+    """Return R or W as a number. ``LOCAL`` is a majority of the largest site, and ``EACH`` one of all."""
+    if need == quorum.LOCAL:
+        return int(_copies_by_site(targets).max()) // 2 + 1
+    return targets.n // 2 + 1 if need == quorum.EACH else need
 
 
 def _up_to_date(targets: Targets, lacking: Collection[NodeId]) -> selection.Mask:

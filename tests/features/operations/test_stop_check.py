@@ -152,6 +152,9 @@ def test_while_data_moves_the_new_replicas_count_for_writes() -> None:
     assert lost(new, 0, down=[1]) == "1 live new replica (it needs 2)"
     assert lost(new, 0, bucket=BucketProperties(w=1, pw=3)) == "2 live new primary replicas (it needs 3)"
     assert lost(new, 3, down=[1]) == ""
+    for w in ("local", "each"):
+        assert lost(new, 0, bucket=BucketProperties(w=w)) == ""
+        assert lost(new, 0, down=[1], bucket=BucketProperties(w=w)) == "1 live new replica (it needs 2)"
 
 
 def test_a_node_beside_the_layout_takes_nothing() -> None:
