@@ -6,7 +6,7 @@ has the node's memory and disk usage, for capacity checks. The rebalancing itsel
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -157,8 +157,13 @@ class RebalancingOverview:
         }
 
 
-def _left_ms(replies: Iterable[RebalancingStatistics], assumed_rate: int) -> int:
-    """Estimate when the last node finishes. One that is not copying now is given ``assumed_rate``."""
+def _left_ms(replies: Collection[RebalancingStatistics], assumed_rate: int) -> int | None:
+    """Estimate when the last node finishes. One that is not copying now is given ``assumed_rate``.
+
+    Returns None while a node copies its first partition, because it has no estimate of its total before.
+    """
+    if any(reply.bytes > reply.bytes_total for reply in replies):
+        return None
     return max(
         1000 * (reply.bytes_total - reply.bytes) // (reply.bytes_per_second or assumed_rate)
         for reply in replies

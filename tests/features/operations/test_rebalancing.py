@@ -54,6 +54,9 @@ def test_the_time_left_is_that_of_the_node_that_finishes_last(rate: int, left_ms
         N2: RebalancingStatistics(bytes_total=1000, bytes_per_second=rate),
     }
     assert overview.document_of(replies)["left_ms"] == left_ms
+    # A node knows its total only after its first partition.
+    replies[N2] = RebalancingStatistics(bytes=500, bytes_per_second=100)
+    assert overview.document_of(replies)["left_ms"] is None
 
 
 def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
