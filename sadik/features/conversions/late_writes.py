@@ -26,6 +26,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data.items import Item, digest_of_name, is_flushed_or_expired
 from sadik.node.node import Node
 from sadik.node.ranges import LAST_DIGEST
+from sadik.plurals import counted
 
 log = logging.getLogger("sadik.buckets")
 
@@ -89,12 +90,20 @@ def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> 
     # written since its start, and before it.
     is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest_before_start())
     if not is_flushed:
+        unreadable: set[bytes] = set()
         for space in (bucket.space, bucket.space | ELEMENTS):
             cursor = b""
             while page := core.engine.scan(cursor, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):
                 cursor = page[-1].digest
-                # An unreadable record has no value. It cannot be saved, and must not hold up the switch.
+                unreadable.update(entry.digest for entry in page if entry.value is None)
                 yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
+        # These cannot be saved, and must not hold up the switch.
+        if unreadable:
+            log.warning(
+                "discarding %s of bucket %s, which may have had writes that were missed by a conversion",
+                counted(len(unreadable), "unreadable record"),
+                repr(bucket.name)[1:],
+            )
     if with_hints:
         for hinted in core.hints.sets_with_prefix(bucket.prefix):
             # Skip hints with the digests of another generation, such as those that `_add_hints` has just

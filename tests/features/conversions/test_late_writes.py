@@ -176,3 +176,22 @@ def test_the_bucket_of_late_writes_has_the_n_of_their_bucket(n):
             assert {cluster.node(name).buckets.get(late).n for name in cluster.lives} == {n}
 
     run(scenario())
+
+
+@pytest.mark.parametrize("readable", [0, 2])
+def test_unreadable_late_writes_are_reported(readable, caplog):
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await write_alone(cluster, [b"SET rotten precious", *SETS[:readable]])
+            await convert(cluster, together=True)
+            node, disk = cluster.node("n1"), cluster.disks["n1"]
+            node.sync.sync_now()
+            for path in disk.paths():
+                if b"precious" in disk.content(path):
+                    disk.flip(path, disk.content(path).index(b"precious"))
+            node.buckets.merge(cluster.node("n2").buckets.export())
+            assert node.buckets.get(BUCKET).properties.together
+            assert caplog.text.count("discarding 1 unreadable record") == 1
+            assert ("moving 2 records" in caplog.text) == bool(readable)
+
+    run(scenario())
