@@ -108,12 +108,14 @@ class Conversions(Feature):
         # removed.
         self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
         self._retry_ns = 0
+        self._is_stopping = False
         participant.on_cancel.subscribe(self._cancel_here)
 
     def work_in_progress(self) -> list[WorkProgress]:
         return [conversion.work for conversion in self.progress()]
 
     def stop(self) -> None:
+        self._is_stopping = True
         self._participant.stop()
         for task in self._tasks.values():
             task.cancel()
@@ -155,7 +157,10 @@ class Conversions(Feature):
         encoded = b"" if target is None else msgspec.json.encode(target)
         task = self._spawn(name, self._driver.begin(name, encoded, changed))
         await asyncio.wait([task])
-        # `yield_to_driver` has cancelled it, unless this node is stopping. The outcome is unknown either way.
+        # `stop` or `yield_to_driver` may have cancelled it. The outcome is unknown either way.
+        if task.cancelled() and self._is_stopping:
+            text = f"node {self._me} is stopping; the conversion is cancelled or finished automatically"
+            raise Unavailable(text, maybe_applied=True)
         if task.cancelled():
             raise Unavailable("the bucket was changed concurrently by another node", maybe_applied=True)
         task.result()

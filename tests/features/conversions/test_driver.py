@@ -259,8 +259,9 @@ async def test_a_shutdown_ends_all_work():
     members = Members()
     task = await members.begin("COPY")
     members.driver.stop()
-    with pytest.raises(Unavailable):
+    with pytest.raises(Unavailable, match="node n1 is stopping") as raised:
         await task
+    assert raised.value.maybe_applied
     assert (members.is_stopped, members.events[-1]) == (True, "COPY")
 
 
