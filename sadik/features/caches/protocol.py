@@ -297,9 +297,10 @@ class EvictionProtocol(Feature):
 
     def _on_demoted(self) -> None:
         """Revoke the unaccepted tombstones before the next coordinator's reads can spread them."""
-        with suppress(SadikError):
-            for eviction in self._conditional_evictions:
-                eviction.was_revoked_early = True
+        for eviction in self._conditional_evictions:
+            eviction.was_revoked_early = True
+            # After a failure, ``_revoke_unaccepted`` tries again once the replicas have answered.
+            with suppress(SadikError):
                 self.tombstones.revoke(eviction.unaccepted.values(), eviction.before)
 
     async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:

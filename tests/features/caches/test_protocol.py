@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
-from sadik.errors import Unavailable
+from sadik.errors import StorageError, Unavailable
 from sadik.features.caches.messages import (
     AccessReport,
     DeleteKeys,
@@ -16,6 +17,7 @@ from sadik.features.caches.messages import (
     PreparePurge,
     Purge,
 )
+from sadik.features.caches.protocol import EvictionProtocol, _ConditionalEviction
 from sadik.features.caches.tombstones import tombstone_of
 from sadik.ids import timestamp_at
 from sadik.kernels import digest
@@ -178,3 +180,11 @@ def test_malformed_messages_are_rejected():
             DeleteKeys(BUCKET, 0, [(bytes(16), name, b"")])
     with pytest.raises(ValueError, match="16 bytes"):
         AccessReport(bytes(17))
+
+
+def test_a_failed_revocation_does_not_skip_the_others():
+    protocol = EvictionProtocol.__new__(EvictionProtocol)
+    protocol.tombstones = Mock(revoke=Mock(side_effect=[StorageError("cannot write"), None]))
+    protocol._conditional_evictions = [_ConditionalEviction({}, {}), _ConditionalEviction({}, {})]
+    protocol._on_demoted()
+    assert protocol.tombstones.revoke.call_count == 2
