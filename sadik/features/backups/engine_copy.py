@@ -9,6 +9,7 @@ in a directory of its own (``storage/log_copy.py``). The backup then downloads t
 from __future__ import annotations
 
 import asyncio
+import logging
 import shutil
 from contextlib import suppress
 from typing import Final
@@ -24,6 +25,8 @@ from sadik.storage.log_copy import LogCopy
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.manifest import Manifest
 from sadik.storage.record_engine import RecordEngine
+
+log = logging.getLogger("sadik.storage")
 
 DIRECTORY: Final = "CHECKPOINTS"
 """The directory of the copies, inside the data directory."""
@@ -86,6 +89,10 @@ class EngineCopy:
             self.done.set_result(await self._make())
         except (SadikError, OSError) as error:
             self.done.set_result(str(error))
+        except Exception as error:
+            # The engine may be a plug-in. Without a result, the backup would wait for ever.
+            log.exception("cannot copy the engine for a backup")
+            self.done.set_result(f"{type(error).__name__}: {error}")
         else:
             await self._released.wait()
         finally:

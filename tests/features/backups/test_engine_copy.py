@@ -91,3 +91,16 @@ def test_damaged_record_ends_the_copy_by_name(tmp_path: Path) -> None:
             await service.wait(name)
 
     run(tmp_path, test)
+
+
+def test_unexpected_error_of_an_engine_ends_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def step(self: object) -> int:
+        raise RuntimeError("a bug in a plug-in")
+
+    async def test(world: World, service: Checkpoints, engine: SqliteEngine) -> None:
+        name = (await service.begin("log"))["checkpoint"]
+        with pytest.raises(StorageError, match="cannot be backed up: RuntimeError: a bug in a plug-in"):
+            await service.wait(name)
+
+    monkeypatch.setattr("sadik.storage.log_copy.LogCopy.step", step)
+    run(tmp_path, test)
