@@ -86,7 +86,8 @@ class KeyCounter:
         replies = replies_in(await self._endpoint.ask_all(live, CountRequest(name)))
         totals = {live[node]: reply.keys for node, reply in replies.items() if reply.is_complete}
         # A node with all partitions needs no weights. Of several, take the highest, because a replica may lag
-        # behind on new keys.
+        # behind on new keys. Rebalancing cannot distort such a total: there are no extra partitions, and a
+        # node is among these `targets`, which serve reads, only once it has copied its partitions.
         if full_totals := [keys for number, keys in totals.items() if partition_counts[number] == used.sum()]:
             return max(full_totals)
         # Any node that replies can list its keys, even if its total is of no use.
