@@ -27,7 +27,7 @@ has_backlog         too many tombstones await their purge, or   evicts nothing, 
                     too many requests their reply
 has_purgeable_lots  a lot has reached all its replicas          starts a purge round within a second
 has_failed          a lot or round has failed, and no round     forms no lots, tries a round each second, and
-                    has succeeded since                         may escalate
+                    has succeeded or exclusion begun since      may escalate
 removing_elements   elements of evicted collections are being   evicts nothing from those buckets
                     removed
 
