@@ -24,7 +24,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
-from sadik.commands.core.arguments import SYNTAX_ERROR, option_word
+from sadik.commands.core.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import Command, Interruption
 from sadik.commands.core.error_replies import raise_if_error
@@ -35,6 +35,7 @@ from sadik.commands.core.values import OK, Failure, Reply, unwrapped
 from sadik.commands.execution.admission import job_of, note_outcome
 from sadik.errors import LimitReached, SadikError
 from sadik.features.access.permissions import Permission
+from sadik.features.collections.watch_guards import ANY_GUARD, NO_GUARD
 from sadik.features.transactions.interface import COORDINATOR, ONE_NODE
 from sadik.kernels import typed
 from sadik.node.data.records import Record
@@ -191,13 +192,18 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
         SadikError: A key cannot be compared.
     """
 
-    async def ask(address: Address, word: bytes) -> Reply:
-        words = [b"SADIK.GUARD", address[1], word]
+    async def ask(address: Address, *arguments: bytes) -> Reply:
+        words = [b"SADIK.GUARD", address[1], *arguments]
         return (await call.server.executor.execute(_session_for(call, address), [words], is_part=True))[0]
+
+    async def release(address: Address, guard_id: int) -> None:
+        # A coordinator of an older release has given no id, and would reject one.
+        arguments = [] if guard_id == ANY_GUARD else [b"%d" % guard_id]
+        await ask(address, b"RETURN", *arguments)
 
     # A user who may only read a key changes nothing there, and needs no guard.
     guarded = [address for address in watched if call.session.user.may(Permission.WRITE, address[0])]
-    taken: list[Address] = []
+    taken: dict[Address, int] = {}
     try:
         # All clients lock in the same order, so that one of two competing transactions gets all its guards.
         for address in sorted(guarded):
@@ -205,9 +211,9 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
                 raise CommandError(
                     f"EXECABORT Transaction discarded: checking a watched key failed with {reply.code}"
                 )
-            if not unwrapped(reply):
+            if (guard_id := unwrapped(reply)) == NO_GUARD:
                 break
-            taken.append(address)
+            taken[address] = guard_id
         yield len(taken) == len(guarded) and list(watched.values()) == await asyncio.gather(
             *(_fetch_mark(call, address) for address in watched)
         )
@@ -216,20 +222,18 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
         taken.clear()
         raise
     finally:
-        await asyncio.gather(*(ask(address, b"RETURN") for address in taken))
+        await asyncio.gather(*(release(address, guard_id) for address, guard_id in taken.items()))
 
 
 def guard(call: Call) -> Reply:
-    """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard."""
+    """SADIK.GUARD key {TAKE | RETURN [id]}. TAKE gives the guard's id, or 0 if another transaction has it."""
     transaction, record, word = call.transaction, call.record, option_word(call.arguments[2])
-    if word == b"RETURN":
-        transaction.set_guard(record, False)
-    elif word != b"TAKE":
+    rest = call.arguments[3:]
+    if word == b"TAKE" and not rest:
+        return NO_GUARD if transaction.is_guarded(record) else transaction.take_guard(record)
+    if word != b"RETURN" or len(rest) > 1:
         raise CommandError(SYNTAX_ERROR)
-    elif transaction.is_guarded(record):
-        return 0
-    else:
-        transaction.set_guard(record, True)
+    transaction.release_guard(record, parse_integer(rest[0]) if rest else ANY_GUARD)
     return 1
 
 
@@ -250,7 +254,7 @@ ROWS: Final = (
         right=Permission.AUTHENTICATED,
     ),
     Command(
-        *("sadik.guard", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
+        *("sadik.guard", -3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
         "Locks a watched key against other transactions that watch it.",
         guard,
         need=ONE_NODE,

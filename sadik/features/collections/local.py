@@ -36,7 +36,9 @@ class LocalCollections(Feature):
             store.memory,
         )
         self.cache.keep_alive = node.peers.keep_alive
-        self.guards = Guards(node.clock.monotonic_ns, _GUARD_TIMEOUTS * limits.request_timeout_ms)
+        self.guards = Guards(
+            node.clock.monotonic_ns, _GUARD_TIMEOUTS * limits.request_timeout_ms, run=store.actor
+        )
         self.marks = WatchMarks(store.changes, self.cache, run=store.actor)
         store.set_observer(self.cache)
         # A guard stands for an EXEC in progress, so a drain of the node's requests waits for it too.

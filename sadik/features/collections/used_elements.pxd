@@ -14,7 +14,7 @@ cdef class UsedElements:
     cdef public list records
     cdef public dict unapplied
     cdef public CollectionIndex visible, seen
-    cdef public object reported_exists, was_guarded
+    cdef public object reported_exists, seen_guard
     cdef public bint is_shared, is_ended, is_confirmed_or_listed
     cdef public Record live_element
     cdef public Py_ssize_t read_in_step

@@ -35,7 +35,7 @@ class UsedElements:
         read_in_step: The number of the last step that has read the whole collection.
         seen, seen_fingerprint: The stored collection that commands have read, and its fingerprint at that
             time.
-        was_guarded: Whether the key had a guard when commands checked; None if they have not.
+        seen_guard: The id of the key's guard, or ``NO_GUARD``, when commands checked; None if they have not.
     """
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class UsedElements:
         self.read_in_step = -1
         self.seen: kernel.CollectionIndex | None = None
         self.seen_fingerprint = 0
-        self.was_guarded: bool | None = None
+        self.seen_guard: int | None = None
 
     def add(self, record: Record) -> None:
         if self.records is _NO_RECORDS:

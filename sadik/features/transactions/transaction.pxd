@@ -29,8 +29,8 @@ cdef class Transaction(TransactionReads):
     cpdef before_change(self, Record record, bint overwrites_key)
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record key_record, UsedElements elements) except -1
-    @cython.locals(elements=UsedElements)
     cpdef bint is_guarded(self, Record key_record) except -1
+    cdef _guard_of(self, Record key_record)
     cpdef Py_ssize_t begin_step(self) except -1
     @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
     cpdef check_changes(self, Py_ssize_t savepoint)

@@ -40,6 +40,7 @@ from sadik.errors import CorruptRecord, SadikError
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.remote_copies import RemoteCopies
 from sadik.features.collections.used_elements import UsedElements, kind_of
+from sadik.features.collections.watch_guards import ANY_GUARD, NO_GUARD
 from sadik.features.transactions.reads import TransactionReads
 from sadik.kernels import typed, versions
 from sadik.node.buckets.bucket import Bucket
@@ -67,7 +68,7 @@ class Transaction(TransactionReads):
         log: The record of each change, in order. A *savepoint* is an index into this list.
         is_fragile: Any write to this node's data invalidates the run, because the run depends on records
             that it has not opened. Set by a write that ends a collection, and by WATCH. Never reset.
-        changes_guards: The commit takes or releases guards. Set by ``set_guard``, and never reset.
+        changes_guards: The commit takes or releases guards. Never reset.
 
     It uses this private state of ``TransactionReads``:
 
@@ -110,23 +111,33 @@ class Transaction(TransactionReads):
         self._is_bucket_stored = self.bucket.stored
         self._is_committed = False
         self._first_actor = self.actor
-        # By a key's digest, whether the commit takes (True) or releases (False) its guard.
-        self._guarded: dict[bytes, bool] = {}
+        # By a key's digest, the id of the guard that the commit takes, or ``NO_GUARD`` to release it.
+        self._guarded: dict[bytes, int] = {}
 
     # Guards of watched keys.
 
     def is_guarded(self, key_record: Record) -> bool:
         """Return True if a key has a guard, after the transaction's own changes."""
-        elements = self._elements_of(key_record)
-        elements.was_guarded = key_record.digest in self._local.guards
-        return self._guarded.get(key_record.digest, elements.was_guarded)
+        return self._guard_of(key_record) != NO_GUARD
 
-    def set_guard(self, key_record: Record, is_taken: bool) -> None:
-        """Take or release a key's guard at the commit. Taking raises ``Misrouted`` during shutdown."""
-        if is_taken and self._local.guards.check_new is not None:
-            self._local.guards.check_new(key_record.bucket, key_record.key)
+    def _guard_of(self, key_record: Record) -> int:
+        guard_id = self._elements_of(key_record).seen_guard = self._local.guards.id_of(key_record.digest)
+        return self._guarded.get(key_record.digest, guard_id)
+
+    def take_guard(self, key_record: Record) -> int:
+        """Take a key's guard at the commit, and return its id. Raises ``Misrouted`` during shutdown."""
+        guards = self._local.guards
+        if guards.check_new is not None:
+            guards.check_new(key_record.bucket, key_record.key)
         self.changes_guards = True
-        self._guarded[key_record.digest] = is_taken
+        guard_id = self._guarded[key_record.digest] = guards.new_id()
+        return guard_id
+
+    def release_guard(self, key_record: Record, guard_id: int) -> None:
+        """Release a key's guard at the commit, unless it has another id."""
+        self.changes_guards = True
+        if guard_id in (ANY_GUARD, self._guard_of(key_record)):
+            self._guarded[key_record.digest] = NO_GUARD
 
     # Steps, and the log of changes.
 
@@ -302,9 +313,9 @@ class Transaction(TransactionReads):
                 return False
             if cached.collection.fingerprint != elements.seen_fingerprint:
                 return False
-        if elements.was_guarded is None:
+        if elements.seen_guard is None:
             return True
-        return elements.was_guarded == (key_record.digest in self._local.guards)
+        return elements.seen_guard == self._local.guards.id_of(key_record.digest)
 
     def changes(self) -> list[Record]:
         """The records to store."""
@@ -312,9 +323,9 @@ class Transaction(TransactionReads):
 
     def on_commit(self) -> None:
         """Update the guards and marks of WATCH once the writes are stored. A second call does nothing."""
-        for key_digest, is_taken in self._guarded.items():
-            if is_taken:
-                self._local.guards.take(key_digest)
+        for key_digest, guard_id in self._guarded.items():
+            if guard_id != NO_GUARD:
+                self._local.guards.take(key_digest, guard_id)
             else:
                 self._local.guards.release(key_digest)
         self._guarded.clear()

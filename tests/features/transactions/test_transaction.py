@@ -105,11 +105,11 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         before = state()
         change(transaction)
         queue = transaction.key(b"q")
-        transaction.set_guard(queue, True)
+        transaction.take_guard(queue)
         assert transaction.is_guarded(queue)
         transaction.close()
         assert state() == before
-        assert queue.digest not in node.collections.guards
+        assert not node.collections.guards.id_of(queue.digest)
         assert transaction.is_valid()
 
     play(scenario)

@@ -250,7 +250,7 @@ SYNTAX: Final = {
     "sadik.exec": "key transaction",
     "sadik.explain": "key",
     "sadik.get": f"key {_READ} [RESOLVE]",
-    "sadik.guard": "key {TAKE | RETURN}",
+    "sadik.guard": "key {TAKE | RETURN [id]}",
     "sadik.layout": "[tag]",
     "sadik.place": "key {position element}...",
     "sadik.pop": "key {LEFT | RIGHT} count",
