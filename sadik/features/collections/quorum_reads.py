@@ -23,8 +23,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
@@ -115,7 +116,8 @@ class CollectionReply(Packed, array_like=True, frozen=True):
     items: tuple[tuple[bytes, bytes, bytes], ...] = ()
 
 
-class LocalCopy(NamedTuple):
+@dataclass(slots=True)
+class LocalCopy:
     """This node's copy of a collection during a quorum read.
 
     Attributes:
@@ -123,15 +125,18 @@ class LocalCopy(NamedTuple):
         is_replica: This node should hold the key.
         extra_sets: By digest, the name and version set of elements that the engine may lack. These are its
             hints, and the answers of other nodes that it has not stored.
+        is_detached: The replica has failed to store some elements, so ``visible`` has been replaced by a
+            private copy. Read ``visible`` anew after each ``await``.
 
-    On a replica, ``visible`` is the cache's own index, so writes and other reads change it across each
-    ``await``. That only makes it newer. If it is evicted, it misses later writes, but is still a valid result
-    of this read, which began before them. Its sequence numbers are valid only while it is cached.
+    Otherwise a replica's ``visible`` is the cache's own index, which writes and other reads change meanwhile.
+    That only makes it newer. If it is evicted, it misses later writes, but is still a valid result of this
+    read, which began before them. Its sequence numbers are valid only while it is cached.
     """
 
     visible: kernel.CollectionIndex
     is_replica: bool
     extra_sets: dict[bytes, tuple[bytes, bytes]]
+    is_detached: bool = False
 
 
 Compared = Callable[[CollectionRef, ReadOutcome | LocalCopy | SadikError], None]
@@ -272,7 +277,7 @@ class CollectionReader(Feature):
             local.extra_sets.update(self._hints.elements(hashed_key.digest))
             hinted = self._sets(local, list(local.extra_sets))
             self._add(local, [(digest, name, merged) for digest, (name, merged) in hinted.items()])
-        collection.expire(self._store.clock.wall_ms())
+        local.visible.expire(self._store.clock.wall_ms())
         return local
 
     async def indexed(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
@@ -358,7 +363,7 @@ class CollectionReader(Feature):
         cached = self._cache.get(hashed_key.digest)
         # The next read can ask this replica for a delta. The mark comes from its first reply, so the delta
         # will include all that it has stored during the exchange.
-        if cached is not None and cached.collection is collection and reply.incarnation:
+        if cached is not None and cached.collection is local.visible and reply.incarnation:
             cached.note_progress(node, reply.incarnation, reply.mark)
         return True
 
@@ -381,7 +386,7 @@ class CollectionReader(Feature):
         while parts:
             entries, count = b"", 0
             while count < len(parts) and len(entries) < _ENTRIES_MAX * _ENTRY_BYTES:
-                entries += _entries_of(collection, reply.bits, parts[count])
+                entries += _entries_of(local.visible, reply.bits, parts[count])
                 count += 1
             request = CollectionRequest(
                 *target, fingerprint=0, bits=reply.bits, parts=tuple(parts[:count]), fingerprints=entries
@@ -429,8 +434,14 @@ class CollectionReader(Feature):
 
         A replica's copy is the shared one in its cache. If that showed an element which the engine lacks, a
         later pop would write a tombstone that supersedes nothing, and the element would survive elsewhere.
+        So if storing fails, as on a full disk, this read continues with a private copy.
         """
-        is_stored = bool(items) and local.is_replica and repair_local_replica(self._store, items)
+        if not items:
+            return
+        is_stored = local.is_replica and repair_local_replica(self._store, items)
+        # A copy that is not whole is never cached, and no other read trusts it.
+        if local.is_replica and not is_stored and local.visible.is_whole and not local.is_detached:
+            local.visible, local.is_detached = local.visible.above(0), True
         for digest, name, version_set in items:
             local.visible.put(digest, name, version_set)
             if not is_stored:

@@ -11,5 +11,5 @@ cdef class SentFingerprints:
 cdef class RemoteCopies:
     cdef public Py_ssize_t read_rounds
     cdef public set confirmed_records, confirmed_collections
-    cdef public dict sets, collections, leader_metadata, failed, refused
+    cdef public dict sets, collections, unstored, leader_metadata, failed, refused
     cdef public object deadline_error

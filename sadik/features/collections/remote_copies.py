@@ -102,6 +102,8 @@ class RemoteCopies:
             not requested again.
         sets: By digest, version sets that the local replica may lack.
         collections: By digest, collections that the local replica does not have completely.
+        unstored: By a key's digest, the full names of the elements in ``sets`` that a quorum read of its
+            collection has failed to store. The cached collection lacks these versions.
         leader_metadata: By digest, metadata from the leader of a strongly consistent partition: its wall
             clock, and whether the record is a collection with an element.
         failed: The errors of records and collections for which too few replicas have responded.
@@ -115,6 +117,7 @@ class RemoteCopies:
         self.confirmed_collections: set[CollectionRef] = set()
         self.sets: dict[bytes, bytes] = {}
         self.collections: dict[bytes, kernel.CollectionIndex] = {}
+        self.unstored: dict[bytes, list[bytes]] = {}
         self.leader_metadata: dict[bytes, tuple[int, bool]] = {}
         self.failed: dict[bytes | CollectionRef, SadikError] = {}
         self.deadline_error: SadikError | None = None

@@ -428,6 +428,8 @@ class PendingReads:
             # This comparison has covered only the elements, and not the key's record.
             copies.confirmed_collections.add(reference)
             copies.collections[key_digest] = result.visible
+            if result.is_detached:
+                copies.unstored[key_digest] = [name for name, _ in result.extra_sets.values()]
             for digest, (_, version_set) in result.extra_sets.items():
                 # A read of the single record may have brought a newer set.
                 copies.sets[digest] = versions.merge(copies.sets.get(digest, b""), version_set)

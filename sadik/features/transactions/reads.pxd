@@ -56,6 +56,7 @@ cdef class TransactionReads(WriteTimestamps):
         collection=CollectionIndex, initial_kind=int, cleared_at=uint64_t, is_confirmed=bint
     )
     cdef CollectionIndex _stored_collection(self, Record key_record, UsedElements elements, int kind)
+    cdef _note_unstored(self, Record key_record, UsedElements elements, int kind)
     cdef _list_collection(self, Record key_record, int kind, uint64_t cleared_at, CollectionIndex collection)
     @cython.locals(cached=CacheEntry)
     cdef CollectionIndex _local_collection(

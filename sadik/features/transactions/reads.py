@@ -312,18 +312,35 @@ class TransactionReads(WriteTimestamps):
                 if record.changed:
                     elements.note_change(record)
             elements.visible = collection
+            if self.copies.unstored and elements.is_shared:
+                self._note_unstored(key_record, elements, kind)
         if key_record.changed and collection.cleared_at < key_record.cleared_at:
             # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
             collection = elements.visible = collection.above(key_record.cleared_at)
             elements.is_shared = False
         if elements.unapplied:
             for record in elements.unapplied:
+                # ``Transaction.close`` reverts an element to ``initial``, and the cache must not get ahead of
+                # the engine that way.
+                if (
+                    elements.is_shared
+                    and record.initial != record.in_engine
+                    and collection.holder is not None
+                ):
+                    collection = _make_private(elements, collection)
                 is_applied = collection.put(record.digest, record.name, record.encoded)
                 if is_applied and elements.is_shared:
                     self._applied_to_cache[record] = collection
             elements.unapplied.clear()
             collection.expire(key_record.now_ms)
         return collection
+
+    def _note_unstored(self, key_record: Record, elements: UsedElements, kind: int) -> None:
+        """Have the elements that read repair has failed to store applied like changes of the transaction."""
+        prefix = digest.name_under(key_record.name, kind, b"")
+        for name in self.copies.unstored.get(key_record.digest, ()):
+            if name.startswith(prefix):
+                elements.note_change(self._element(key_record, kind, name[len(prefix) :]))
 
     def _stored_collection(
         self, key_record: Record, elements: UsedElements, kind: int

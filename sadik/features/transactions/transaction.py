@@ -255,6 +255,7 @@ class Transaction(TransactionReads):
         # so a rerun soon draws members that the replicas have already confirmed.
         while self._applied_to_cache:
             record, collection = self._applied_to_cache.popitem()
+            # For a cached collection this equals ``in_engine`` (``_visible_collection``).
             collection.put(record.digest, record.name, record.initial)
         if self.bucket.evicts:
             digests = b"".join([record.digest for record in self._keys.values()])

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from sadik.errors import QuorumMissed, SadikError, WrongType
+from sadik.features.collections import quorum_reads
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import HashedKey
@@ -74,6 +75,26 @@ def test_what_one_replica_has_missed_is_read_and_repaired():
             node.store.remove(lost)
             assert len(await members(cluster, "n1", b"h", r=3) or {}) == 500
             await cluster.wait_until(cluster.equal, "the other one is repaired")
+
+    run(scenario())
+
+
+def test_an_element_that_read_repair_cannot_store_is_read_but_not_cached(monkeypatch):
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", *fields(0, 10))
+            assert len(await members(cluster, "n3", b"h") or {}) == 10
+            node = cluster.node("n3")
+            node.store.remove(
+                [entry for entry in node.engine.scan(b"", b"\xff" * 16, 99) if b"f3" in entry.name]
+            )
+            with monkeypatch.context() as patch:
+                patch.setattr(quorum_reads, "repair_local_replica", lambda store, items: False)
+                for _ in range(2):
+                    assert len(await members(cluster, "n3", b"h") or {}) == 10
+                    assert len(node.collections.cache.get(cluster.digest(b"h")).collection) == 9
+            assert len(await members(cluster, "n3", b"h") or {}) == 10
+            await cluster.wait_until(cluster.equal, "the next read has repaired the replica")
 
     run(scenario())
 
