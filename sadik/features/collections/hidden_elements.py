@@ -183,6 +183,8 @@ class HiddenElements:
             at_ms = _time_to_judge(stored, bucket, now_ms, queued.confirmed_ms)
             cleared_at = self._cleared_at_of(digest, stored, bucket, at_ms)
             if not cleared_at:
+                # A pass that ends early must not be remembered as complete (``_advance``).
+                queued.after = b""
                 reached.append((digest, b""))
                 continue
             if not queued.after:

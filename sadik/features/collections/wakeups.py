@@ -248,7 +248,9 @@ class Watches(Feature):
             self._polled_ns = now_ns
             polled, self._polled = self._polled, {}
             for node, watched in polled:
-                self._send(node, Kind.WAKE, watched, number=1)
+                # A full link rejects the WAKE. Once a link is lost, its node polls for itself.
+                if not self._send(node, Kind.WAKE, watched, number=1) and self._peers.is_up(node):
+                    self._polled[node, watched] = None
         self._changed |= self._wakes_to_retry
         if not (self._changed or self._woken):
             return

@@ -88,6 +88,19 @@ def test_a_bottom_that_rises_during_a_pass_is_applied_to_the_earlier_pages(node)
     assert node.fields() == []
 
 
+def test_a_pass_that_ends_early_does_not_count_as_complete(node, monkeypatch):
+    key = node.plant(head(30, flushed_at=20), fields=[string(10)] * 6)
+    node.hidden.add(key, node.bucket, 0)
+    node.hidden.step(NOW)
+    with monkeypatch.context() as patch:
+        # The key's record is unreadable for a while.
+        patch.setattr(node.hidden, "_cleared_at_of", lambda *arguments: 0)
+        count_steps(node.hidden.step, NOW)
+    assert node.fields()
+    clear(node, key)
+    assert node.fields() == []
+
+
 def test_a_request_during_a_pass_needs_another_pass_with_the_earliest_time(node):
     key = node.plant(string(50), fields=[string(60)] * 2)
     for earliest in (20, 10):
