@@ -38,11 +38,12 @@ from sadik.errors import (
     InternalError,
     InvalidRequest,
     ProtocolError,
+    QuorumMissed,
     SadikError,
 )
 from sadik.features.collections.collection_cache import CollectionCache, LoadStep
 from sadik.features.collections.comparison import CollectionComparer, is_element
-from sadik.features.collections.read_quorum import ReadQuorum, wait_for_quorum
+from sadik.features.collections.read_quorum import ReadQuorum
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, ReadOutcome
 from sadik.features.collections.replica_clocks import ReplicaClocks
 from sadik.ids import NodeId
@@ -341,7 +342,7 @@ class CollectionReader(Feature):
         for node in quorum.to_ask:
             comparison = self._compare_with(node, hashed_key, local, timeout_ms, node in quorum.primaries)
             asked[asyncio.ensure_future(comparison)] = node
-        return local if await wait_for_quorum(quorum, asked) else ReadOutcome.CLEARED_LATER
+        return local if await _wait_for_quorum(quorum, asked) else ReadOutcome.CLEARED_LATER
 
     # The comparison with one replica.
 
@@ -510,6 +511,38 @@ class CollectionReader(Feature):
             items += found
             taken += 1
         return CollectionReply(cleared_at=0, taken=taken, items=tuple(items))
+
+
+async def _wait_for_quorum(quorum: ReadQuorum, asked: dict[asyncio.Task[bool], NodeId]) -> bool:
+    """Wait for enough comparisons, and cancel the rest. Raises ``QuorumMissed``.
+
+    A comparison gives False if its node has a later clear timestamp. So does this function then, at once.
+    """
+    reasons: list[tuple[str, str]] = []
+    try:
+        while asked and not quorum.is_met:
+            # Fallbacks are looked at only after all primaries have answered or failed.
+            awaited = [task for task, node in asked.items() if node in quorum.primaries] or list(asked)
+            answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+            for task in answered:
+                node = asked.pop(task)
+                try:
+                    if not task.result():
+                        return False
+                    quorum.count(node)
+                except SadikError as error:
+                    reasons.append((node, str(error)))
+    finally:
+        for task in asked:
+            task.cancel()
+    if not quorum.is_met:
+        raise QuorumMissed(
+            f"{quorum.received} of {quorum.required} replicas answered; nothing was read",
+            required=quorum.required,
+            received=quorum.received,
+            reasons=tuple(reasons),
+        )
+    return True
 
 
 def _entries_of(collection: kernel.CollectionIndex, bits: int, part: int) -> bytes:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
-from sadik.errors import QuorumMissed, SadikError
 from sadik.ids import NodeId
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import HashedKey
@@ -60,35 +57,3 @@ class ReadQuorum:
             self._lacks_primary = False
         if not self._lacks_primary:
             self.received += 1
-
-
-async def wait_for_quorum(quorum: ReadQuorum, asked: dict[asyncio.Task[bool], NodeId]) -> bool:
-    """Wait for enough comparisons, and cancel the rest. Raises ``QuorumMissed``.
-
-    A comparison gives False if its node has a later clear timestamp. So does this function then, at once.
-    """
-    reasons: list[tuple[str, str]] = []
-    try:
-        while asked and not quorum.is_met:
-            # Fallbacks are looked at only after all primaries have answered or failed.
-            awaited = [task for task, node in asked.items() if node in quorum.primaries] or list(asked)
-            answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-            for task in answered:
-                node = asked.pop(task)
-                try:
-                    if not task.result():
-                        return False
-                    quorum.count(node)
-                except SadikError as error:
-                    reasons.append((node, str(error)))
-    finally:
-        for task in asked:
-            task.cancel()
-    if not quorum.is_met:
-        raise QuorumMissed(
-            f"{quorum.received} of {quorum.required} replicas answered; nothing was read",
-            required=quorum.required,
-            received=quorum.received,
-            reasons=tuple(reasons),
-        )
-    return True
