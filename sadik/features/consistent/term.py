@@ -12,7 +12,7 @@ sees a write that may be lost, and a deposed leader cannot answer a read.
 state     is_open  is_retiring  is_closed  meaning
 waiting   False    False        False      no majority follows with all records: at first, or after losing it
 open      True     False        False      requests run. A term alternates between waiting and open
-retiring  False    True         False      no new requests run, and the last round is in flight (``retire``)
+retiring  False    True         False      no new requests run, and the last ones await a round (``retire``)
 closed    False    True         True       the term has ended, and all requests are answered (``close``)
 
 A follower counts only once it has the records of all partitions of the term. If the majority depends on a
@@ -426,9 +426,9 @@ class Term(DotSource):
             self._host.on_first_majority(self)
         if self._is_flush_due:
             self._host.call_soon(self.flush)
-        waiters = self._waiters
-        while waiters and waiters[0].round <= reached:
-            waiters.popleft().notify(None)
+        # Read ``_waiters`` anew each time. A callback may close the term, which answers the others itself.
+        while self._waiters and self._waiters[0].round <= reached:
+            self._waiters.popleft().notify(None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
         return progress.quorum_error(self.cursor.voters, self._followers, why)
@@ -540,21 +540,23 @@ class Term(DotSource):
     # Ending the term.
 
     def retire(self) -> None:
-        """Accept no more requests, and close once those in flight are confirmed.
-
-        No request runs from here on, so the one round that this waits for covers all of them.
-        """
+        """Begin no more requests, and close once those in flight are confirmed, or after a timeout."""
         if self.is_retiring:
             return
         self.is_retiring = True
         self._update_open()
         deadline_ns = self._host.clock.monotonic_ns() + NO_MAJORITY_NS + self._host.limits.extra_ns()
-        self.confirm(
-            lambda error: self.close("the leader is stepping down", is_clean=error is None), deadline_ns
-        )
+        self.confirm(partial(self._finish_retiring, deadline_ns), deadline_ns)
+
+    def _finish_retiring(self, deadline_ns: int, error: Unavailable | None) -> None:
+        """Close, unless a request that began before ``retire`` has since asked for a later round."""
+        if error is None and any(waiter.round > self._confirmed_round for waiter in self._waiters):
+            self.confirm(partial(self._finish_retiring, deadline_ns), deadline_ns)
+        else:
+            self.close("the leader is stepping down", is_clean=error is None)
 
     def close(self, reason: str, *, is_clean: bool = False) -> None:
-        """Step down. ``is_clean`` says that a majority has confirmed all requests."""
+        """Step down. Waiting requests fail, unless a majority has confirmed their rounds (``is_clean``)."""
         if self.is_closed:
             return
         self.is_closed = self.is_retiring = True

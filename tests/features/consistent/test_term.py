@@ -165,3 +165,32 @@ def test_writes_that_come_during_a_slow_sync_share_the_next_round():
             assert term._sent_round == before + 2
 
     run(scenario())
+
+
+def test_a_request_that_shares_the_last_round_of_a_term_is_answered_once():
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await at_rest(cluster)
+            term, answers = term_of(cluster, b"k"), []
+            term.retire()
+            term.confirm(answers.append, 1 << 62)
+            await cluster.pass_s(0.5)
+            assert (term.is_closed, answers) == (True, [None])
+
+    run(scenario())
+
+
+def test_a_request_after_the_last_round_of_a_term_waits_for_its_own_round():
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await at_rest(cluster)
+            cluster.delay = lambda: 0.02
+            term, answers = term_of(cluster, b"k"), []
+            term.retire()
+            term.flush()
+            sent = term._sent_round
+            term.confirm(lambda error: answers.append((error, term._confirmed_round > sent)), 1 << 62)
+            await cluster.pass_s(0.5)
+            assert (term.is_closed, answers) == (True, [(None, True)])
+
+    run(scenario())
