@@ -25,11 +25,12 @@ from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes, key_n
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
 
-_UNFINISHED: Final = 2
-"""The actor whose vector clock entry marks a collection as unfinished. It survives client writes.
+_UNFINISHED_MARKS: Final = ((2, 1), (256, 1))
+"""The vector clock entries (actor, timestamp) that mark a collection as unfinished. Client writes keep them.
 
-Nodes have random 64-bit actor ids, so small numbers are free for such uses. The only other actor in a
-strongly consistent bucket is ``STRONG_ACTOR``, which is 1.
+No write has the timestamp 1, and no node has such a small actor id. But a revival writes with the
+collection's kind as its actor (``features/collections/revival.py``), and a conversion keeps that entry. A
+revived hash thus has the actor 2 already, and gets the second mark. Older nodes know only the first.
 """
 _TIMESTAMP_MAX: Final = 1 << 63
 """The upper bound of a restored timestamp, which leaves headroom for those of later writes."""
@@ -63,12 +64,15 @@ class Piece(NamedTuple):
 def marked(stored: bytes, *, is_unfinished: bool) -> bytes:
     """Return the version set of a collection's key with the unfinished mark set or cleared."""
     clock, values = versions.decode(stored)
-    others = [(actor, timestamp) for actor, timestamp in clock if actor != _UNFINISHED]
-    return versions.encode(sorted([*others, (_UNFINISHED, 1)]) if is_unfinished else others, values)
+    entries = [entry for entry in clock if entry not in _UNFINISHED_MARKS]
+    if is_unfinished:
+        actors = dict(entries)
+        entries.append(next((actor, stamp) for actor, stamp in _UNFINISHED_MARKS if actor not in actors))
+    return versions.encode(sorted(entries), values)
 
 
 def _is_unfinished(stored: bytes) -> bool:
-    return _UNFINISHED in dict(versions.context(stored))
+    return any(entry in _UNFINISHED_MARKS for entry in versions.context(stored))
 
 
 def pieces_of(items: Iterable[Item]) -> list[Piece]:

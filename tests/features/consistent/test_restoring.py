@@ -8,8 +8,9 @@ import pytest
 
 from sadik.backup import strong_copies
 from sadik.errors import InvalidRequest, Misrouted, StorageFull, Unavailable
+from sadik.features.collections.revival import with_new_head
 from sadik.features.consistent import restoring
-from sadik.kernels import digest, versions
+from sadik.kernels import digest, typed, versions
 from sadik.node.data.items import EXCHANGE, encode_items
 from sadik.node.identity import FROM_BACKUP
 from tests.backup.stories import disk_of, exact_packets, restore_exact, restoring_at
@@ -113,6 +114,17 @@ def test_a_large_collection_goes_on_after_an_interruption_and_only_then():
             assert await members(cluster) == MEMBERS[:1]
 
     run(scenario())
+
+
+@pytest.mark.parametrize("kind", [typed.SET, typed.HASH, typed.SORTED, typed.LIST, typed.STREAM])
+def test_the_unfinished_mark_leaves_the_clock_of_a_revived_collection_alone(kind):
+    """A revival writes with the kind as its actor, and a conversion keeps that entry of the clock."""
+    revived = with_new_head(b"", 1000, kind)
+    unfinished = restoring.marked(revived, is_unfinished=True)
+    assert (restoring._is_unfinished(revived), restoring._is_unfinished(unfinished)) == (False, True)
+    assert restoring.marked(revived, is_unfinished=False) == revived
+    assert restoring.marked(unfinished, is_unfinished=False) == revived
+    assert restoring.marked(unfinished, is_unfinished=True) == unfinished
 
 
 def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
