@@ -44,6 +44,12 @@ class Feature:
                 with ``--accept-old-copy``, without which an outdated directory stops it.
         """
 
+    def before_accepting_loss(self) -> None:
+        """Record that the log has lost a region, because ``Engine.in_doubt`` is about to end.
+
+        The node then runs an fsync. A ``StorageError`` postpones the end to a later round of anti-entropy.
+        """
+
     def work_in_progress(self) -> list[WorkProgress]:
         """Return the long-running work that operators should see."""
         return []

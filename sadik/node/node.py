@@ -322,9 +322,7 @@ class Node:
             sync_data=lambda: self.sync.secure(store.ticket_last),
             throttle=Throttle(self.throttle_controller),
             refill=self._refill,
-            accept_lost_regions=lambda: accept_lost_regions(
-                store, members.proofs, self.proofs, Throttle(self.throttle_controller), self.sync.on_disk
-            ),
+            accept_lost_regions=self._accept_lost_regions,
         )
         self.takeover = Takeover(
             config.peers,
@@ -494,6 +492,14 @@ class Node:
         self.sync.sync_now()
         if is_backup:
             self._directory.remove_backup_mark()
+
+    async def _accept_lost_regions(self) -> None:
+        """End ``Engine.in_doubt``, once the features have durably recorded the loss."""
+        for feature in self._features:
+            feature.before_accepting_loss()
+        await self.sync.all_on_disk()
+        throttle = Throttle(self.throttle_controller)
+        await accept_lost_regions(self.store, self.members.proofs, self.proofs, throttle, self.sync.on_disk)
 
     # Hooks.
 

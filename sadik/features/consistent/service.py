@@ -10,7 +10,7 @@ would otherwise vote as before, could form a majority with a lagging replica, an
 evidence                 renewed by             stored before the evidence goes, because
 ``--accept-loss``        ``__init__``           it saves and syncs, or else the node does not start
 an old copy of the disk  ``on_old_disk``        it saves, and ``Node._adopt_disk`` syncs before the start
-``Engine.in_doubt``      ``_record_data_loss``  each tick saves it while ``in_doubt`` lasts
+``Engine.in_doubt``      ``_record_data_loss``  ``before_accepting_loss`` saves it, and the node syncs
 
 A *staged copy* is the new form of a bucket that is being converted (``prepare``). It has a hard state but no
 ``StrongBucket`` yet, and gets a new incarnation on the same occasions.
@@ -351,6 +351,11 @@ class StrongService(Feature):
         self._renew_incarnations()
         self._save_incarnations()
 
+    def before_accepting_loss(self) -> None:
+        """Store the new incarnations. A ``StorageError`` keeps the engine ``in_doubt``."""
+        self._record_data_loss()
+        self._save_incarnations()
+
     def _record_data_loss(self) -> None:
         """Renew and persist the incarnations if the engine is ``in_doubt``, and so may have lost any record.
 
@@ -361,7 +366,7 @@ class StrongService(Feature):
         if in_doubt and not self._was_in_doubt:
             self._renew_incarnations()
         if in_doubt:
-            # The next tick retries a failure.
+            # The next tick retries a failure, and ``before_accepting_loss`` insists on success.
             with suppress(StorageError):
                 self._save_incarnations()
         self._was_in_doubt = in_doubt

@@ -209,6 +209,30 @@ def test_a_prepared_copy_records_a_lost_region_once_the_disk_has_space(monkeypat
     run(scenario())
 
 
+def test_a_lost_region_is_not_accepted_before_the_new_incarnation_is_stored(monkeypatch):
+    """After a crash, nothing would show that the replica has lost records, and it would vote as before."""
+    accepted = []
+
+    def refuse(*arguments):
+        raise StorageFull("the disk is full")
+
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            node = cluster.node("n2")
+            monkeypatch.setattr(type(node.engine), "in_doubt", property(lambda engine: engine is node.engine))
+            monkeypatch.setattr(node.engine, "accept_loss", lambda: accepted.append(True))
+            with monkeypatch.context() as patch:
+                patch.setattr(node.engine, "write_step", refuse)
+                await cluster.pass_s(0.2)
+                with pytest.raises(StorageFull):
+                    await node.anti_entropy.accept_lost_regions()
+            assert not accepted
+            await node.anti_entropy.accept_lost_regions()
+            assert accepted
+
+    run(scenario())
+
+
 def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
     send, refused = ReplicaSession.send, []
 
