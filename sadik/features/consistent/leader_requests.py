@@ -41,6 +41,7 @@ from sadik.errors import (
     StorageError,
     Unavailable,
     WrongType,
+    cause_of,
 )
 from sadik.features.collections.local import LocalCollections
 from sadik.features.consistent import expiry, restoring
@@ -286,9 +287,8 @@ class LeaderRequests:
             raise _partly_applied(error, "restore") from error
         except StorageError as error:
             # The class stays, because it tells the client that the disk or the memory is full.
-            cause = str(error).removesuffix("; nothing was done")
             raise type(error)(
-                f"{cause}; part of the restore may have been applied", maybe_applied=True
+                f"{cause_of(error)}; part of the restore may have been applied", maybe_applied=True
             ) from error
 
     async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
@@ -350,7 +350,7 @@ class LeaderRequests:
                 raise
             # A read is safe to repeat, and so is a restore, which skips existing keys. ``ask`` retries them.
             # If the retries fail too, ``restore`` corrects this outcome.
-            raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
+            raise Misrouted(f"{cause_of(error)}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
         """Handle a request that another node has forwarded."""
@@ -471,5 +471,6 @@ def _partly_applied(error: SadikError, operation: str) -> Unavailable:
 
     Other partitions, an earlier attempt, or the first entries of this one may have been applied.
     """
-    cause = str(error).rpartition("; ")[0] or str(error)
-    return Unavailable(f"{cause}; part of the {operation} may have been applied", maybe_applied=True)
+    return Unavailable(
+        f"{cause_of(error)}; part of the {operation} may have been applied", maybe_applied=True
+    )

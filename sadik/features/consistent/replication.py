@@ -18,7 +18,15 @@ from functools import partial
 from typing import Final
 
 from sadik.config import LimitsConfig
-from sadik.errors import CorruptRecord, LimitReached, Misrouted, SadikError, StorageError, Unavailable
+from sadik.errors import (
+    CorruptRecord,
+    LimitReached,
+    Misrouted,
+    SadikError,
+    StorageError,
+    Unavailable,
+    cause_of,
+)
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.remote_copies import (
     CollectionRef,
@@ -436,7 +444,7 @@ def _note_partial_commit(outcome: CommitOutcome, records: list[Record], error: S
     A command may have written in both terms. So the error must not say that nothing was done, neither by its
     text nor by its class: a ``Misrouted`` would be retried, and apply the stored part twice.
     """
-    failure = StorageError(str(error).removesuffix("; nothing was done"), maybe_applied=True)
+    failure = StorageError(cause_of(error), maybe_applied=True)
     outcome.of_writes.update(by_key(records, failure))
     outcome.of_reads.update(by_key(records, StorageError(f"{failure}; nothing was read")))
 
