@@ -364,7 +364,7 @@ class Record:
         """Drop all siblings but the newest, as an ``lww`` bucket does."""
         newest = versions.keep_newest(self.encoded)
         if newest != self.encoded:
-            self._change_to(newest, ends_key=False)
+            self._change_to(newest, overwrites_key=False)
 
     def rewrite(self, payload: bytes, expires_if_new_ms: int) -> None:
         """Replace the value, and keep its expiry and metadata. Raises as ``value`` and ``put``."""
