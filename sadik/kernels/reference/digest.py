@@ -84,7 +84,7 @@ def _view(source: Buffer, need: int, name: str, *, writable: bool = False) -> me
 def _count(count: int) -> int:
     count = operator.index(count)
     if abs(count) > sys.maxsize:
-        raise OverflowError("count is out of range")
+        raise OverflowError(f"count must be at most {sys.maxsize}, not {count}")
     if not 0 <= count <= 1 << 48:
         raise ValueError(f"count {count} is out of range")
     return count

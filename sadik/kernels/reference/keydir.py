@@ -551,7 +551,7 @@ class Keydir:
             raise ValueError(f"count {count} is not a valid batch size")
         packed = bytes(digests)
         if len(packed) < 16 * count:
-            raise ValueError("the digests buffer is too short")
+            raise ValueError(f"expected {count} digests, but the buffer holds fewer")
         status = bytearray()
         data = b""
         offsets = [0]

@@ -682,7 +682,7 @@ def compare_batch(
         raise ValueError("count must not be negative")
     keys, remote_prints = bytes(digests), numbers(fingerprints, "Q")
     if len(keys) < 16 * count or len(remote_prints) < count:
-        raise ValueError(f"digests or fingerprints are too short for {count} reads")
+        raise ValueError(f"expected {count} digests and fingerprints, but the buffers hold fewer")
     status, sets, offsets = bytearray(), bytearray(), [0]
     for i, stored_set in enumerate(_sets_of(count, stored_status, stored, stored_offsets)):
         if stored_set is None:
