@@ -826,7 +826,7 @@ class NodeConfig(Component):
             if not (address.is_loopback or self.secret or self.insecure):
                 raise InvalidRequest(
                     f"{name} {address} can be reached from other machines, but no secret is configured: set "
-                    "--secret-file, or --insecure if anyone may read and write"
+                    "--secret-file, or --insecure to allow unauthenticated reads and writes"
                 )
         if self.advertise is None and self.peer.is_everywhere:
             raise InvalidRequest(

@@ -39,11 +39,13 @@ def sites_of(copies: str) -> dict[str, int]:
         site, _, number = part.partition("=")
         if not (site and number.isascii() and number.isdigit()) or site in counts or not int(number[:4]):
             raise InvalidRequest(
-                f"invalid replicas by site {copies[:80]!r}: expected a list such as ams=2,fra=1"
+                f"invalid per-site replica counts {copies[:80]!r}: expected a list such as ams=2,fra=1"
             )
         counts[site] = int(number[:4])
     if by_site(counts) != copies:
-        raise InvalidRequest(f"invalid replicas by site {copies[:80]!r}: expected {by_site(counts)[:80]!r}")
+        raise InvalidRequest(
+            f"invalid per-site replica counts {copies[:80]!r}: expected {by_site(counts)[:80]!r}"
+        )
     return counts
 
 

@@ -166,7 +166,9 @@ class Setting:
         for name in ("link", "disk"):
             value = getattr(self, name)
             if not (0 <= value <= 60_000 if isinstance(value, int | float) else hasattr(value, "times_ms")):
-                raise InvalidRequest(f"{name} must be a mean time in ms or a distribution, not {value!r}")
+                raise InvalidRequest(
+                    f"{name} must be a mean time of 0 to 60,000 ms or a distribution, not {value!r}"
+                )
         if not (
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):

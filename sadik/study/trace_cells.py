@@ -79,7 +79,9 @@ def _parse_date(cell: str) -> tuple[float, str]:
             cause = "is below 0"
         else:
             cause = "is neither a number nor an ISO 8601 time"
-        raise InvalidRequest(f"the timestamp {quoted(cell)} {cause}; write 12.5, or 2026-01-31T09:00:12.5Z")
+        raise InvalidRequest(
+            f"the timestamp {quoted(cell)} {cause}; valid examples are 12.5 and 2026-01-31T09:00:12.5Z"
+        )
     try:
         time = datetime.fromisoformat(re.sub(r" ?(UTC|GMT|Z)$", "Z", cell.upper().replace("/", "-")))
     except ValueError as error:

@@ -27,7 +27,7 @@ def test_equal_copies_are_one_text(counts: dict[str, int]) -> None:
     "text", ["", "a", "a=", "=1", "a=0", "a=-1", "a=1,", "b=1,a=1", "a=1,a=2", "a=01", "a=\u0661", "a=1 "]
 )
 def test_other_spellings_are_refused(text: str) -> None:
-    with pytest.raises(InvalidRequest, match="invalid replicas by site"):
+    with pytest.raises(InvalidRequest, match="invalid per-site replica counts"):
         sites_of(text)
 
 

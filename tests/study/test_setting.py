@@ -22,7 +22,7 @@ SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
         ({"nodes": 2.5}, "nodes must be a whole number from 1 to 250, not 2.5"),
         ({"per_s": float("nan")}, "per_s must be a number"),
         ({"sites": 4}, "4 sites need at least 4 nodes, not 3"),
-        ({"link": "5ms"}, "link must be a mean time in ms or a distribution, not '5ms'"),
+        ({"link": "5ms"}, "link must be a mean time of 0 to 60,000 ms or a distribution, not '5ms'"),
         ({"sync": "sometimes"}, "sync must be one of"),
         ({"shape": {"speed": 1}}, "unknown cluster option 'speed'"),
         ({"workload": "g"}, "unsupported YCSB workload 'g'"),
