@@ -175,7 +175,7 @@ def test_a_sample_has_all_requests_of_some_keys(read) -> None:
         (b"2,k,1,1,1,scan,0\n" + TWITTER, "line 1: the operation 'scan' is not one of get,"),
         (b"key,op,time\n#tag,scan,1\n", "line 2: the operation 'scan'"),
         (b"nan,k,1,1,1,get,0\n", "line 1: the timestamp 'nan' is neither a number nor an ISO 8601 time"),
-        (b"01/02/2026 10:00,k,1,1,1,get,0\n", "is neither a number nor an ISO 8601 time; write"),
+        (b"01/02/2026 10:00,k,1,1,1,get,0\n", "is neither a number nor an ISO 8601 time; valid"),
         (b"2026-01-01,k,1,1,1,get,0\n", "'2026-01-01' has no time of day"),
         (b"10:00:01,k,1,1,1,get,0\n", "'10:00:01' has no date"),
         (b"-1,k,1,1,1,get,0\n", "'-1' is below 0"),
