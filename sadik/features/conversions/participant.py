@@ -85,7 +85,7 @@ class ConversionParticipant:
     """Answers CONVERT calls.
 
     Attributes:
-        on_cancel: Cancels the conversion of a bucket that this node drives.
+        on_cancel: Cancels a conversion that this node drives, given its bucket and its ID.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class ConversionParticipant:
         strong: StrongService,
         throttle: Throttle,
     ) -> None:
-        self.on_cancel: Listeners[[bytes]] = Listeners()
+        self.on_cancel: Listeners[[bytes, int]] = Listeners()
         self._view = view
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -171,7 +171,7 @@ class ConversionParticipant:
         """Execute one step of the driver (``Action``), and report this node's progress."""
         name = request.bucket
         if step.action == Action.CANCEL:
-            self.on_cancel(name)
+            self.on_cancel(name, request.stamp)
             return ConvertReply()
         if step.action == Action.STAGE:
             self._check_layout(step)

@@ -169,7 +169,7 @@ class Conversions(Feature):
         """Cancel the conversion of a bucket; False if there is none.
 
         Raises:
-            InvalidRequest: The copy is complete, so it is too late.
+            InvalidRequest: It is too late: the copy is complete, or another conversion has begun.
             Unavailable: The driver does not answer.
         """
         if not self._buckets.get(name).is_converting:
@@ -180,9 +180,11 @@ class Conversions(Feature):
         await self._driver.announce(name)
         return True
 
-    def _cancel_here(self, name: bytes) -> None:
-        """Handle an operator's CANCEL step, as the driver."""
+    def _cancel_here(self, name: bytes, conversion_id: int) -> None:
+        """Handle an operator's CANCEL step, as the driver, which is never replaced in COPYING."""
         conversion = self._buckets.get(name).conversion
+        if conversion is not None and conversion.stamp != conversion_id:
+            raise InvalidRequest("cannot cancel the conversion: it has ended or started again")
         # Keys that are in the spare must be copied back, so a cancellation would only repeat that copy.
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.are_keys_in_spare:
             raise InvalidRequest("cannot cancel the conversion: the copy phase has already finished")

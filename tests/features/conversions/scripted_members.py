@@ -136,7 +136,7 @@ class Members:
 
     async def call(self, node, request, *, timeout_ms):
         assert (node, request.order.action) == (self.bucket.conversion.driver, Action.CANCEL)
-        self.on_cancel(request.bucket)
+        self.on_cancel(request.bucket, request.stamp)
 
     async def flush_paused(self, name):
         assert not self.buckets.get(name).is_strong

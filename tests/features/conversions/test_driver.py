@@ -251,7 +251,23 @@ async def test_an_operator_can_cancel_only_while_clients_write(phase, has_spare)
     assert members.trace == "over"
     members.hear(phase, has_spare=has_spare)
     with pytest.raises(InvalidRequest, match="cannot cancel the conversion"):
-        members.on_cancel(BUCKET)
+        members.on_cancel(BUCKET, members.bucket.conversion.stamp)
+
+
+@in_virtual_time
+async def test_a_delayed_cancellation_leaves_a_later_conversion_alone():
+    members = Members()
+    members.hear("copying")
+    deliver = members.call
+
+    async def delayed(node, request, *, timeout_ms):
+        members.hear("copying", stamp=request.stamp + 1)
+        await deliver(node, request, timeout_ms=timeout_ms)
+
+    members.call = delayed
+    with pytest.raises(InvalidRequest, match="has ended or started again"):
+        await members.driver.cancel(BUCKET)
+    assert members.phase == "copying"
 
 
 @in_virtual_time

@@ -89,7 +89,7 @@ async def test_another_layout_a_flush_or_a_loss_fails_the_next_step():
 async def test_a_cancellation_goes_to_the_driver_and_a_copy_ends_with_its_conversion_or_node():
     async with converting() as (first, second, *_):
         await steps([first, second], "STAGE")
-        first.participant.on_cancel = lambda name: first.hear(ConversionPhase.OVER)
+        first.participant.on_cancel = lambda name, conversion_id: first.hear(ConversionPhase.OVER)
         await first.ask(Action.CANCEL)
         second.participant.stop()
         assert [replica.store.changes.has_listeners for replica in (first, second)] == [False, False]
