@@ -536,10 +536,13 @@ async def _wait_for_quorum(quorum: ReadQuorum, asked: dict[asyncio.Task[bool], N
         for task in asked:
             task.cancel()
     if not quorum.is_met:
+        received, required, kind = quorum.received, quorum.required, "replicas"
+        if received >= required:
+            received, required, kind = quorum.primaries_received, quorum.primaries_required, "primaries"
         raise QuorumMissed(
-            f"{quorum.received} of {quorum.required} replicas answered; nothing was read",
-            required=quorum.required,
-            received=quorum.received,
+            f"{received} of {required} {kind} answered; nothing was read",
+            required=required,
+            received=received,
             reasons=tuple(reasons),
         )
     return True

@@ -17,8 +17,10 @@ class ReadQuorum:
 
     Attributes:
         primaries: All primaries of the key, also those that are down.
-        to_ask: The other live nodes whose responses count, including fallbacks.
+        to_ask: The other live nodes whose responses count, including fallbacks. If the voters of R include
+            fewer primaries than PR, the remaining primaries are asked too, and count only towards PR.
         required, received: The number of responses that the read needs, and of those that count so far.
+        primaries_required, primaries_received: The same for PR.
     """
 
     def __init__(self, routes: Routes, hashed_key: HashedKey, quorum_sizes: QuorumSizes) -> None:
@@ -28,7 +30,8 @@ class ReadQuorum:
         self.required, voters = site_quorums.read_quorum(
             targets, partition, quorum_sizes.r, routes.local_quorums(bucket)
         )
-        self.received = 0
+        self.received = self.primaries_received = 0
+        self.primaries_required = quorum_sizes.pr
         self.primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
         live_primaries = selection.live_primaries_of(targets, partition)
         self._is_voter = view.me in voters
@@ -36,14 +39,19 @@ class ReadQuorum:
         self._lacks_primary = bool(live_primaries)
         if live_primaries and not self._is_live_primary and set(voters).isdisjoint(live_primaries):
             voters = [*voters, live_primaries[0]]
-        self.to_ask = [view.nodes[number] for number in voters if number != view.me]
+        self._voters = {view.nodes[number] for number in voters}
+        non_voters = [number for number in live_primaries if number not in voters and number != view.me]
+        asked = [*voters, *non_voters] if len(live_primaries) - len(non_voters) < quorum_sizes.pr else voters
+        self.to_ask = [view.nodes[number] for number in asked if number != view.me]
 
     @property
     def is_met(self) -> bool:
-        return self.received >= self.required
+        return self.received >= self.required and self.primaries_received >= self.primaries_required
 
     def count_own(self, is_whole: bool) -> None:
         """Count this node's copy, if it is complete. Call this once, before any ``count``."""
+        if self._is_live_primary and is_whole:
+            self.primaries_received = 1
         if self._is_voter and is_whole:
             self.received = 1
             if self._is_live_primary:
@@ -54,6 +62,7 @@ class ReadQuorum:
 
     def count(self, node: NodeId) -> None:
         if node in self.primaries:
+            self.primaries_received += 1
             self._lacks_primary = False
-        if not self._lacks_primary:
+        if node in self._voters and not self._lacks_primary:
             self.received += 1

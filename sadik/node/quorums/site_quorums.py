@@ -279,7 +279,8 @@ def comparison_quorum(
 ) -> tuple[int, tuple[NodeId, ...]]:
     """Return how many other primaries must confirm this node's copy of a collection, and which ones may.
 
-    A witness is left out while enough primaries of this site are not ``avoided``.
+    A witness is left out while enough primaries of this site are not ``avoided``. If PR needs more
+    primaries than the voters of R, just enough others are added. All must then confirm, so R is met too.
 
     If this node is not a primary, it gets no candidates, and even a count of 0 confirms no copy.
     The caller refuses such keys first (``features/collections/comparison.py``).
@@ -292,6 +293,10 @@ def comparison_quorum(
     others_for_r = replies - 1 if targets.me in eligible else replies
     need = max(others_for_r, pr - 1)
     others = [number for number in live if number != targets.me and number in eligible]
+    if others_for_r <= len(others) < need:
+        non_voters = [number for number in live if number != targets.me and number not in eligible]
+        non_voters.sort(key=lambda number: (targets.nodes[number] in avoided, targets.sites[number]))
+        others += non_voters[: need - len(others)]
     near = [number for number in others if targets.sites[number] == 0]
     if r == quorum.LOCAL and sum(targets.nodes[number] not in avoided for number in near) >= need:
         others = near

@@ -59,6 +59,29 @@ def test_every_node_knows_the_whole_collection():
     run(scenario())
 
 
+@pytest.mark.parametrize("r", [1, "local"])
+def test_a_comparison_by_parts_waits_for_pr_primaries(r):
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", *fields(0, 500))
+            await cluster.settle()
+            for node in map(cluster.node, ("n2", "n3")):
+                entries = node.engine.scan(b"", b"\xff" * 16, 10_000)
+                node.store.remove([entry for entry in entries if b"f1" in entry.name])
+            # The only complete replica answers last.
+            reader = cluster.node("n1").collection_reader
+            serve = reader._local_copy
+
+            async def slowly(*arguments: Any) -> Any:
+                await cluster.pass_s(0.05)
+                return await serve(*arguments)
+
+            reader._local_copy = slowly
+            assert len(await members(cluster, "n3", b"h", r=r, pr=3) or {}) == 500
+
+    run(scenario())
+
+
 def test_what_one_replica_has_missed_is_read_and_repaired():
     async def scenario() -> None:
         async with Cluster(3) as cluster:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from itertools import combinations
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
+from sadik.features.collections.read_quorum import ReadQuorum
 from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, View
 from sadik.node.quorums import selection, site_quorums
+from sadik.node.quorums.sizes import QuorumSizes
 from tests.members.layouts import layout_of, nodes_of
 
 SIX, NINE = (layout_of(nodes_of(count, zones=3), 16) for count in (6, 9))
@@ -81,6 +84,8 @@ def test_a_witness_completes_the_quorum_of_an_even_site(some, expected):
     [
         (quorum.LOCAL, 0, (), 1, [0]),
         (quorum.LOCAL, 0, ["n003"], 1, [0, 1]),
+        (quorum.LOCAL, 4, (), 3, [0, 1, 1]),
+        (quorum.LOCAL, 6, (), 5, [0, 1, 1, 2, 2]),
         (2, 0, (), 1, [0, 1, 1, 2, 2]),
         (2, 4, (), 3, [0, 1, 1, 2, 2]),
     ],
@@ -89,6 +94,23 @@ def test_a_collection_is_compared_within_the_site_while_that_is_enough(r, pr, av
     targets = targets_of()
     needed, nodes = site_quorums.comparison_quorum(targets, r, pr, local_of(targets), avoided, 0)
     assert (needed, sorted(SIX.names.index(node) % 3 for node in nodes)) == (need, sites)
+
+
+@pytest.mark.parametrize(("pr", "asked"), [(0, 2), (3, 2), (4, 8)])
+def test_remote_primaries_count_towards_pr_but_not_towards_a_local_quorum(pr, asked):
+    view = View(1, NINE, NINE.names[0], NINE.names)
+    routes = SimpleNamespace(view=view, local_quorums=lambda bucket: local_of(view.targets(THREE_EACH)))
+    bucket = SimpleNamespace(name=b"", properties=SimpleNamespace(n=THREE_EACH))
+    key = SimpleNamespace(bucket=bucket, digest=bytes(16))
+    read = ReadQuorum(routes, key, QuorumSizes(quorum.LOCAL, 1, pr, 0))
+    assert len(read.to_ask) == asked
+    read.count_own(is_whole=True)
+    for node in read.to_ask:
+        if NINE.names.index(node) % 3:
+            read.count(node)
+    assert not read.is_met
+    read.count(NINE.names[3])
+    assert read.is_met == (pr != 3)
 
 
 @pytest.mark.parametrize(

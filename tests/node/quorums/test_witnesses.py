@@ -154,8 +154,13 @@ def test_a_collection_is_compared_with_enough_primaries_to_complete_the_quorum(s
         for partition in range(8):
             need, voters = site_quorums.read_quorum(targets, partition, r, local)
             live = [NAMES[number] for number in targets.primaries[partition] if view.up[number]]
-            need = max(need - (me not in live or view.me in voters), pr - 1)
+            for_r = need - (me not in live or view.me in voters)
+            need = max(for_r, pr - 1)
             others = [name for name in live if me in live and name != me and NAMES.index(name) in voters]
+            if me in live and for_r <= len(others) < need:
+                rest = [name for name in live if name not in (me, *others)]
+                rest.sort(key=lambda name: (name in avoided, targets.sites[NAMES.index(name)]))
+                others = [*others, *rest][:need]
             near = [name for name in others if name[0] == me[0]]
             stays = r == quorum.LOCAL and len({*near} - {*avoided}) >= need
             expected = need, tuple(near if stays else others)
