@@ -11,7 +11,8 @@ purged     the latest round that ended in a ``Purge``  that ``Purge``
 
 Each node sends *purged* in an ``EvictionHistory`` to each node that connects. No round is purged before all
 nodes have prepared it, so a receiver whose *clean* is lower has an old disk. It drops its copy of the caches,
-and is refilled.
+and is refilled. ``Exclusions.drop_copies`` ends with an fsync, so a power failure cannot undo a drop and keep
+the *clean* that is raised after it.
 """
 
 from __future__ import annotations

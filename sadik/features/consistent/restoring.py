@@ -8,6 +8,9 @@ as *entries*, the atomic writes that a leader replicates (``term.py``).
 A large collection arrives as a sequence of *pieces*. Each piece includes the key's record, which is marked as
 unfinished in all pieces but the last. Only an unfinished collection accepts further elements. A restore can
 therefore resume after an interruption, and it adds nothing to a collection that was complete.
+
+A restore is not atomic (``docs/backup.md``). If a client deletes a collection between two pieces, that
+removes the elements restored so far. The next piece looks like a first one, and creates the key again.
 """
 
 from __future__ import annotations

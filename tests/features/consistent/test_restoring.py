@@ -140,6 +140,22 @@ def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
     run(scenario())
 
 
+def test_a_delete_between_two_pieces_removes_only_the_earlier_ones():
+    async def scenario():
+        sent = await backup_after(("SADD", "set", *MEMBERS))
+        async with exact_cluster(3) as cluster:
+            await restore_exact(cluster, sent[:1])
+            deleted = await members(cluster)
+            await call(cluster, "n1", "DEL", "set")
+            await restore_exact(cluster, sent[1:])
+            assert await members(cluster) == sorted({*MEMBERS} - {*deleted})
+            await call(cluster, "n1", "DEL", "set")
+            await restore_exact(cluster, sent)
+            assert await members(cluster) == MEMBERS
+
+    run(scenario())
+
+
 def test_a_restore_needs_a_majority_and_outlives_the_owner():
     async def scenario():
         sent = await backup_after(("SET", "key", "value"))
