@@ -38,7 +38,12 @@ It returns commands that may have waited through a pause. Commands may cause tha
 a limit they could go back and forth forever.
 """
 _CALLS_MAX: Final = 512
-"""The most CALLS messages in flight. Further ones wait, because calls to other nodes are limited."""
+"""The most CALLS messages in flight. Further ones wait, because calls to other nodes are limited.
+
+The queue needs no bound of its own, because a pipeline sends no more commands until it has their replies. A
+message's timeout starts when it leaves the queue. That can delay an error, but causes no late write, because
+the client is not answered while its message waits.
+"""
 
 
 class CallOrigin(Packed, array_like=True, frozen=True):

@@ -3,12 +3,20 @@
 ``collector.py`` runs it a page at a time. A sweep scans only the records that the engine has flagged as
 *dead*, which have nothing but tombstones, so it needs no queue. A sweep starts:
 
-* when a proof has raised ``Store.proven_outside_census``, the timestamp of a full or partial proof;
+* when ``Store.proven_outside_census``, the timestamp of a full or partial proof, changes, except to 0;
 * when ``has_swept`` requests one, which the next proof does before it completes;
 * every minute, if there are strongly consistent buckets, whose leaders purge their tombstones.
 
 A partial proof spares the records in ``Store.census``. Purging by age is left to ``collector.py``.
 ``features/collections/hidden_elements.py`` extends the sweep, to remove the elements that a dead key hides.
+
+A proof waits for a sweep only because of those elements, which must be gone before any replica purges their
+key's tombstone (``Collector.has_cleared``). A dead key is *checked* once a sweep has looked for its elements
+and queued it if it has any. That holds even if the sweep purges nothing, as while purging is suspended,
+because keeping a tombstone is always safe.
+
+A proof's *margin* is the distance of its timestamp behind the slowest clock: the allowed clock offset plus
+the *reach*, the most by which an update is backdated (``node/data/timestamps.py``).
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ _REST_FACTOR: Final = 20
 """The pause after a sweep is this many times as long as its wasted time."""
 _REST_MAX_NS: Final = 600_000_000_000
 _LONG_SWEEP: Final = 250_000
-"""A sweep through this many tombstones takes about a second."""
+"""A number of dead records. A sweep through this many takes about a second."""
 _LONG_REST_NS: Final = 120_000_000_000
 """The pause after such a long sweep, unless ``has_swept`` requests the next one."""
 
@@ -44,7 +52,15 @@ ToLeaders = Callable[[Sequence[Entry], int], None]
 
 
 class TombstoneSweeper:
-    """Purges the tombstones below the current proof whenever it rises. ``removed`` counts them."""
+    """Purges the tombstones below the current proof whenever that changes. ``removed`` counts them.
+
+    The only subclass is ``CollectionSweeper``. It overrides these methods, and calls those on the right:
+
+        _begin          before each sweep          _is_requested, _examine_keys_with_elements
+        _purgeable      for each space of a page   _unswept_since_ms
+
+    So ``_hiding``, like ``_strong``, is set before a sweep's first page, and is fixed until its end.
+    """
 
     def __init__(self, store: Store, to_leaders: ToLeaders) -> None:
         self.removed = 0
@@ -66,10 +82,15 @@ class TombstoneSweeper:
         self._hiding: set[bytes] = set()
         # The wasted time of the latest sweep, which is negative if it was fast, and its number of records.
         self._wasted_ns = self._records_read = 0
+        # The start of the pause and of the timer for strongly consistent buckets: the end of the last page,
+        # or the last time that this timer found nothing to sweep.
         self._ended_ns = self._clock.monotonic_ns()
 
     def has_swept(self, since_ms: int) -> bool:
-        """Return True if a sweep has checked all keys that were dead at ``since_ms``, or request one."""
+        """Return True if a sweep has checked all keys that were dead at ``since_ms``.
+
+        Otherwise this call also *requests* such a sweep, so the caller only has to poll.
+        """
         now_ms = self._clock.wall_ms()
         if now_ms < self._requested_ms:
             # The clock was set back.
@@ -86,6 +107,7 @@ class TombstoneSweeper:
             return False
         engine, began_ns = self._store.engine, self._clock.monotonic_ns()
         self._proven = min(self._proven, self._store.proven_outside_census)
+        # Only a read through `in_step` raises `ColdRead`. The later ones block if their data is not cached.
         page = self._store.cold_reads.in_step(
             partial(engine.scan_packed, self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         )
@@ -132,7 +154,7 @@ class TombstoneSweeper:
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
         is_asked = self._is_requested()
-        # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
+        # The next proof requests a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._records_read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
         # `proven_outside_census` is 0 while purging is suspended.
@@ -162,8 +184,10 @@ class TombstoneSweeper:
                 if census.may_purge((entry.digest, entry.name, entry.value or b""), proven)
             ]
         if entries[0].space & ELEMENTS:
-            # An element is backdated by less than the proof's margin, and hides no other records.
+            # An element is backdated by less than the margin, so a proof above its timestamp covers its
+            # write. It hides no other records either.
             return [entry for entry in entries if versions.timestamp_max(entry.value or b"") < proven]
-        # The tombstone of an expired key may stand for a write that was made long after its timestamp.
-        # `is_proven` requires the proof to cover that time too.
+        # EXPIRE backdates a string by up to an hour, far more than the margin. A string that it rewrites at
+        # 12:00 may get the timestamp 11:00, which its tombstone keeps. A proof for 11:30 lies above that, but
+        # does not show that all replicas have the write. So `is_proven` requires a proof for 12:00.
         return [entry for entry in entries if is_proven(entry.value or b"", proven)]
