@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import CorruptRecord, SadikError, Unavailable
 from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, versions
@@ -69,6 +69,9 @@ def write_back(
 
     try:
         sets = store.sets([record.digest for record in records])
+        if unreadable := [record for record, stored in zip(records, sets, strict=True) if stored is None]:
+            fail(unreadable, CorruptRecord("the stored record of this key cannot be read"))
+        # A record that was purged meanwhile needs no write-back. If none is left, ``send`` answers at once.
         stored_sets = [(record, stored) for record, stored in zip(records, sets, strict=True) if stored]
         batch = columns.Batch.of_sets(
             [(record.digest, record.name, stored) for record, stored in stored_sets]

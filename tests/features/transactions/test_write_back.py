@@ -61,3 +61,13 @@ def test_a_write_back_waits_for_every_site(fault, has_written):
         assert told == [{}]
     else:
         assert [failures[record.digest].maybe_applied for failures in told] == [has_written]
+
+
+@pytest.mark.parametrize(("stored", "fails"), [(b"", False), (None, True)])
+def test_a_purged_record_needs_no_write_back_but_an_unreadable_one_fails(stored, fails):
+    node = Scripted(THREE_SITES, (), n="z0=2,z1=1,z2=1", w="each")
+    put(node.store, b"k", None)
+    record, told = record_of(node.store, b"k"), []
+    node.store.sets = Mock(return_value=[stored])
+    write_back(node.batches, node.store, [record], None, node.batches.deadline_ns(), told.append, False, {})
+    assert [record.digest in failures for failures in told] == [fails]
