@@ -216,6 +216,8 @@ class WriteTimestamps(RecordContainer):
         # The kinds above ``_HASH`` are sorted sets, lists and streams, which have no such blind writes.
         if not self.needs_quorum or record.is_foreign or record.element_kind > _HASH:
             return 0
+        # This marks the run as backdated, for ``_has_outdated_timestamps``.
+        self.update_earliest()
         return self.store.backdating.series_earliest(fresh, self.bucket.evicts)
 
     def _has_outdated_timestamps(self) -> bool:
@@ -223,7 +225,7 @@ class WriteTimestamps(RecordContainer):
 
         That write could lose to a failed update of an earlier coordinator, so ``Transaction.is_valid``
         rejects the run. The check covers the writes that have called ``update_earliest``, which include
-        increments. It does not cover a TTL's head, which only ``series_earliest`` limits.
+        increments and TTLs (``series_earliest``).
         """
         return 0 < self._backdating_floor < self.store.backdating.timestamp_min
 

@@ -202,3 +202,17 @@ def test_a_collections_read_does_not_replace_the_newer_set_of_an_elements_read()
         assert transaction.copies.sets[element.digest] == element.encoded
 
     play(scenario)
+
+
+def test_a_backdated_ttl_is_invalid_after_a_takeover() -> None:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            transaction = cluster.begin("n1")
+            assert transaction.series_earliest(transaction.key(b"counter"), transaction.timestamp_above(0))
+            transaction.close()
+            assert transaction.is_valid()
+            await cluster.pass_s(10)
+            cluster.node("n1").store.backdating.raise_fence([])
+            assert not transaction.is_valid()
+
+    run(scenario())
