@@ -174,21 +174,25 @@ class PartitionCleanup:
         The current replicas were filled from a quorum that did not need these records. A record stays if this
         node may still be its replica, because its bucket has another N or is unknown.
 
-        Unlike ``_read_page``, this skips no spaces, because a corrupt record's space may be unknown. So the
-        test of N below also decides for the records of strongly consistent buckets and staged copies.
+        It skips the same spaces as ``_read_page``. The copy of a strongly consistent partition may still be
+        elected, and must not lack a record unnoticed. ``consistent/cleanup.py`` removes it as a whole.
         """
-        engine = self._store.engine
+        engine, trees = self._store.engine, self._store.trees
+        skipped = set(self._skipped.for_copies(n))
         left = 0
         while page := engine.scan(after, last, PAGE_KEYS, PAGE_BYTES):
             after = page[-1].digest
             for entry in page:
-                if entry.value is not None:
+                if entry.value is not None or entry.space in skipped:
                     continue
                 # The N of the record's bucket, or of all buckets if its space is unknown. A node that is no
                 # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
                 known = self._store.buckets.replica_counts_of(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
                     self._renew_actor(layout_mark)
+                    # A record of an unknown space may belong to such a copy, which this marks as unverified.
+                    if trees is not None:
+                        trees.on_unreadable(entry.digest)
                     # `Store.remove_records` needs the record's fingerprint, which cannot be computed.
                     engine.remove(entry.digest)
                 else:

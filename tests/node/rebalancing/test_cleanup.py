@@ -11,6 +11,7 @@ from sadik.comms.messages import REPLY, Kind, encode
 from sadik.errors import StorageFull
 from sadik.ids import NodeId
 from sadik.kernels import digest
+from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.repair.anti_entropy.messages import Flags
@@ -295,5 +296,28 @@ def test_a_storage_error_of_one_owner_leaves_the_keys_to_another(monkeypatch: py
             for key in giver.keys:
                 made.put("n1", key, b"", TWO)
             assert await giver.give() == set(giver.owners)
+
+    run(scenario())
+
+
+def test_a_corrupt_record_of_a_strongly_consistent_bucket_stays() -> None:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
+            await fill(made, range(200))
+            giver = Giver(made, "n3")
+            await giver.node.rebalancing.stop()
+            giver.keys = giver.keys[:1]
+            giver.keep_all()
+            partition = giver.partition(giver.keys[0])
+            giver.node.buckets.set_properties(b"strong", BucketProperties(n=2, consistent=True))
+            view, keys = giver.node.members.view, (b"%d" % i for i in range(100_000))
+            key = next(key for key in keys if view.partition_of(made.digest(key, b"strong")) == partition)
+            strong, other = made.digest(key, b"strong"), made.digest(giver.keys[0], TWO)
+            engine: Any = giver.node.engine
+            made.put("n3", key, engine.get(other), b"strong")
+            for found in map(engine._keydir.find, (strong, other)):
+                made.disks["n3"].flip(engine._log.segments[found.segment].path, found.offset + 60)
+            assert await giver.give() == set(giver.owners)
+            assert [entry.digest for entry in engine.entries(strong + other)] == [strong]
 
     run(scenario())
