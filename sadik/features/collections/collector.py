@@ -133,8 +133,10 @@ class CollectionCollector(Collector):
         self._reviver, self._confirmer = reviver, confirmer
         # The base class has `_to_leaders`, which passes the garbage of strongly consistent buckets to their
         # leaders, and `_tombstones`, the tombstone sweep, which is replaced here.
-        self._hidden = HiddenElements(store, self._to_leaders, reviver, skew_ms)
-        self._tombstones: CollectionSweeper = CollectionSweeper(store, self._hidden, self._to_leaders)
+        self._hidden = HiddenElements(store, self._to_leaders, self._on_unreadable, reviver, skew_ms)
+        self._tombstones: CollectionSweeper = CollectionSweeper(
+            store, self._hidden, self._to_leaders, self._on_unreadable
+        )
         # The last result of `_parent_of`.
         self._parent = _ParentKey(name=b"", as_of_ms=0, cleared_at=0, is_gone=False, confirmed_cleared_at=0)
         # The digests of the keys that the full scan leaves to ``expire``.
@@ -144,6 +146,8 @@ class CollectionCollector(Collector):
         # The two causes of a retry: too few replicas were up to begin the read, or the read has failed.
         self._unreachable = _PendingRetry()
         self._read_failed = _PendingRetry()
+        # The digests of the unreadable records that may hide elements, until their repair has ended.
+        self._unreadable: set[bytes] = set()
 
     @property
     def collected(self) -> int:
@@ -152,8 +156,9 @@ class CollectionCollector(Collector):
     def has_cleared(self, since_ms: int) -> bool:
         """Return True if all elements hidden at ``since_ms`` are removed, which tombstone purging waits for.
 
-        A key that awaits a confirmation or its retry still has its elements, so it counts as not cleared.
+        A key that awaits a confirmation, its retry or a repair still has its elements, so it is not cleared.
         """
+        self._requeue_repaired()
         # With a census, a member is absent and the purge proof is partial. A key whose replicas are
         # unreachable cannot become a tombstone, so it need not block that proof.
         is_full_proof = self._store.census is None
@@ -161,9 +166,30 @@ class CollectionCollector(Collector):
         awaits_answers = any(hiding_since_ms <= since_ms for hiding_since_ms in self._asked.values())
         return (
             super().has_cleared(since_ms)
-            and not (awaits_retry or awaits_answers)
+            and not (awaits_retry or awaits_answers or self._unreadable)
             and self._hidden.has_finished_keys_ended_by(since_ms)
         )
+
+    def _on_unreadable(self, digest: bytes) -> None:
+        """Have anti-entropy repair a record, and hold back purge proofs until it has.
+
+        Otherwise the other replicas could purge the key's tombstone, and nothing would hide its elements
+        here. No repair can come without other replicas, or for a *lost* record (``unreadable_records.py``).
+        """
+        trees = self._store.trees
+        if trees is None or self._confirmer is None or not self._confirmer.is_needed:
+            return
+        is_lost = trees.unreadable.get(digest, False)
+        if not is_lost:
+            trees.note_unreadable(digest)
+            self._unreadable.add(digest)
+
+    def _requeue_repaired(self) -> None:
+        """Make the records whose repair has ended due. Their deadline of 0 holds back all proofs."""
+        if self._unreadable and (trees := self._store.trees) is not None:
+            awaited = {digest for digest, is_lost in trees.unreadable.items() if not is_lost}
+            self._schedule(sorted(self._unreadable - awaited), due_ms=0)
+            self._unreadable &= awaited
 
     # Expiry.
 

@@ -42,7 +42,7 @@ from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import KEY_DIGEST_BYTES, digest_of_name, has_value, key_name_of
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection.sweeping import ToLeaders, TombstoneSweeper
+from sadik.node.garbage_collection.sweeping import OnUnreadable, ToLeaders, TombstoneSweeper
 from sadik.node.ranges import range_of
 from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import Entry
@@ -119,7 +119,10 @@ class HiddenElements:
         removed: The number of elements removed since the node started.
     """
 
-    def __init__(self, store: Store, to_leaders: ToLeaders, reviver: Reviver, skew_ms: int) -> None:
+    def __init__(
+        self, store: Store, to_leaders: ToLeaders, on_unreadable: OnUnreadable, reviver: Reviver, skew_ms: int
+    ) -> None:
+        self._on_unreadable = on_unreadable
         self.removed = 0
         self._reviver = reviver
         self._skew = timestamp_at(skew_ms)
@@ -178,7 +181,9 @@ class HiddenElements:
                 break
             bucket = self._store.buckets.of_record(queued.name)
             # An unreadable key (None) gives no clear timestamp, so it leaves the queue and nothing is
-            # removed. After its repair, the tombstone sweep or the full scan finds its elements again.
+            # removed. The collector holds back purge proofs, and queues it again after its repair.
+            if key_set is None:
+                self._on_unreadable(digest)
             stored = key_set or b""
             at_ms = _time_to_judge(stored, bucket, now_ms, queued.confirmed_ms)
             cleared_at = self._cleared_at_of(digest, stored, bucket, at_ms)
@@ -283,8 +288,10 @@ class CollectionSweeper(TombstoneSweeper):
         _unswept_since_ms            the earliest time at which a key that no sweep has checked can have died
     """
 
-    def __init__(self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders) -> None:
-        super().__init__(store, to_leaders)
+    def __init__(
+        self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders, on_unreadable: OnUnreadable
+    ) -> None:
+        super().__init__(store, to_leaders, on_unreadable)
         self._hidden = hidden
         self._used: dict[bytes, int] = {}
 

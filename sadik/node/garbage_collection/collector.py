@@ -111,7 +111,7 @@ class Collector:
                     _tombstone_for* or _prune_set*, and then _write*
         sweep       expire > _expire_step* > ``TombstoneSweeper.step``
         full scan   prune_page > _prune_page* > _can_skip*, _prune_entry* > _prune_set*, and then _write*
-        others      collected*, has_cleared*, and without_purgeable > _prune_set*
+        others      collected*, has_cleared*, _on_unreadable*, and without_purgeable > _prune_set*
 
     No step awaits between its read and its write, so the entries that it has read are still the stored ones.
 
@@ -144,7 +144,7 @@ class Collector:
         self._ttl_records = 0
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
-        self._tombstones = TombstoneSweeper(store, self._to_leaders)
+        self._tombstones = TombstoneSweeper(store, self._to_leaders, self._on_unreadable)
         # The end of the last ``expire``, if it has left work.
         self._yielded_ns: int | None = None
 
@@ -255,11 +255,17 @@ class Collector:
             entries = store.cold_reads.in_step(partial(store.engine.entries, digests, _PAGE_BYTES))
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
                 digests = self._put_back(digests, entries[-1].digest, due_ms)
+            for entry in entries:
+                if entry.value is None:
+                    self._on_unreadable(entry.digest)
             # A key that was written several times may have several deadlines.
             yield self._with_buckets({entry.digest: entry for entry in entries}.values())
         except (ColdRead, StorageError):
             self._put_back(digests, b"", due_ms)
             raise
+
+    def _on_unreadable(self, digest: bytes) -> None:
+        """Handle a due or swept record that cannot be read. Here it hides no others, so it is skipped."""
 
     def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], as_of_ms: int) -> None:
         """Prune records whose deadlines have passed, and schedule the next deadline of those that stay."""

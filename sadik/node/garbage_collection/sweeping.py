@@ -13,7 +13,8 @@ A partial proof spares the records in ``Store.census``. Purging by age is left t
 A proof waits for a sweep only because of those elements, which must be gone before any replica purges their
 key's tombstone (``Collector.has_cleared``). A dead key is *checked* once a sweep has looked for its elements
 and queued it if it has any. That holds even if the sweep purges nothing, as while purging is suspended,
-because keeping a tombstone is always safe.
+because keeping a tombstone is always safe. An unreadable record goes to ``on_unreadable`` instead, with which
+the collector makes the proof wait for its repair.
 
 A proof's *margin* is the distance of its timestamp behind the slowest clock: the allowed clock offset plus
 the *reach*, the most by which an update is backdated (``node/data/timestamps.py``).
@@ -49,6 +50,8 @@ _LONG_REST_NS: Final = 120_000_000_000
 
 ToLeaders = Callable[[Sequence[Entry], int], None]
 """Passes records of strongly consistent buckets to their leaders, with the time as of which values expire."""
+OnUnreadable = Callable[[bytes], None]
+"""Takes the digest of an unreadable record, which may be a key that hides elements."""
 
 
 class TombstoneSweeper:
@@ -62,11 +65,12 @@ class TombstoneSweeper:
     So ``_hiding``, like ``_strong``, is set before a sweep's first page, and is fixed until its end.
     """
 
-    def __init__(self, store: Store, to_leaders: ToLeaders) -> None:
+    def __init__(self, store: Store, to_leaders: ToLeaders, on_unreadable: OnUnreadable) -> None:
         self.removed = 0
         self._store = store
         self._clock = store.clock
         self._to_leaders = to_leaders
+        self._on_unreadable = on_unreadable
         # The cursor of the sweep; None between two sweeps.
         self._after: bytes | None = None
         # The lowest value of ``Store.proven_outside_census`` during the latest sweep. If purging was
@@ -115,7 +119,11 @@ class TombstoneSweeper:
         wanted = select_candidates(
             page, engine, self._store.buckets, self._store.proven_outside_census, self._strong, self._hiding
         )
-        readable = [entry for entry in engine.entries(wanted) if entry.value]
+        candidates = engine.entries(wanted)
+        readable = [entry for entry in candidates if entry.value]
+        has_unreadable = page.unreadable or any(entry.value is None for entry in candidates)
+        if has_unreadable and self._is_requested():
+            self._report_unreadable(self._after or b"", page.last)
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of_record(entries[0].name)
             # A space that the bucket no longer has was flushed, and is discarded as a whole.
@@ -133,6 +141,22 @@ class TombstoneSweeper:
             self._after = None
             self._swept_ms = self._serving_ms
         return True
+
+    def _report_unreadable(self, after: bytes, last: bytes) -> None:
+        """Pass the unreadable records of a page, which the sweep cannot check, to ``on_unreadable``."""
+        engine = self._store.engine
+        # All older records are unreadable then, and no anti-entropy round counts for a proof.
+        if engine.in_doubt:
+            return
+        digests = []
+        while entries := engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES):
+            after = entries[-1].digest
+            digests += [entry.digest for entry in entries if entry.value is None]
+        for digest in digests:
+            self._on_unreadable(digest)
+        if not digests:
+            # The error has passed, and left some key unchecked. So the request needs another sweep.
+            self._serving_ms = self._swept_ms
 
     def _is_requested(self) -> bool:
         """Return True if ``has_swept`` has requested a time that no finished sweep has served."""

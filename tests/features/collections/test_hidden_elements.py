@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from sadik.features.collections import hidden_elements, revival
 from sadik.ids import timestamp_at
 from sadik.kernels import typed
+from sadik.node.data.items import HashedKey
 from sadik.node.data.pages import page_of
+from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.garbage_collection.crafted import (
     NOW,
     SKEW,
@@ -195,3 +199,45 @@ def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value,
 )
 def test_only_its_own_elements_revive_a_key(name, kind):
     assert revival.newer_kind(page_of([(bytes(16), name, set_of(string(60)))]), b"key", 0, NOW) == kind
+
+
+def test_no_proof_passes_while_an_unreadable_key_has_hidden_elements():
+    async def scenario():
+        async with Cluster(3, engine="log", exchange_interval_ms=30_000) as cluster:
+            await cluster.pass_s(5)
+            node = cluster.node("n3")
+            now_ms, bucket = node.clock.wall_ms(), node.buckets.for_write(BUCKET)
+            key, field = HashedKey.of(bucket, b"k"), HashedKey.of(bucket, b"k", b"%c0" % typed.HASH)
+            items = [(key.digest, key.name, set_of(delete(now_ms - 10)._replace(actor=1)))]
+            items.append((field.digest, field.name, set_of(string(now_ms - 15)._replace(actor=1))))
+            for name in cluster.lives:
+                cluster.node(name).store.merge_items(items)
+            found = node.engine._keydir.find(key.digest)
+            cluster.disks["n3"].flip(node.engine._log.segments[found.segment].path, found.offset + 60)
+            for _ in range(600):
+                if node.collector.has_cleared(now_ms):
+                    break
+                await cluster.pass_s(0.5)
+            assert node.collector.has_cleared(now_ms)
+            assert node.engine.get(field.digest) is None
+
+    run(scenario())
+
+
+def test_an_unreadable_due_key_holds_back_proofs_until_it_is_lost(monkeypatch):
+    node = Replica(has_peers=True)
+    key = node.plant(head(10, 50), fields=[string(20)], due=50)
+    node.collector.end_scan()
+    unreadable = {}
+    node.store.trees = Mock(unreadable=unreadable, note_unreadable=lambda d: unreadable.setdefault(d, False))
+    damaged = [key._replace(value=None)]
+    monkeypatch.setattr(node.store.engine, "entries", lambda digests, *limit: damaged if digests else [])
+
+    def has_cleared():
+        node.collector.has_cleared(NOW)
+        count_steps(node.collector.expire)
+        return node.collector.has_cleared(NOW)
+
+    assert not has_cleared()
+    unreadable[key.digest] = True
+    assert has_cleared()

@@ -73,8 +73,8 @@ class Replica:
             self.store, horizon_ms, confirmer=self, collect_strong=self.to_leader
         )
         self.reviver = Reviver(self.store, self.shared.append)
-        self.hidden = HiddenElements(self.store, self.to_leader, self.reviver, SKEW)
-        self.sweeper = CollectionSweeper(self.store, self.hidden, self.to_leader)
+        self.hidden = HiddenElements(self.store, self.to_leader, lambda digest: None, self.reviver, SKEW)
+        self.sweeper = CollectionSweeper(self.store, self.hidden, self.to_leader, lambda digest: None)
 
     def confirm(self, keys, done):
         self.questions.append(([key.digest for key in keys], done))
