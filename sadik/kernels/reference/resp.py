@@ -589,7 +589,7 @@ class Runs:
         Cost: the system calls, and about 100 ns per client.
         """
         if not all(0 <= number < len(self.lanes) for number in numbers):
-            raise ValueError(f"client index out of range: the batch has input from {len(self.lanes)} clients")
+            raise ValueError(f"run index out of range: the batch has {len(self.lanes)} runs of commands")
         spans = [(self.stops[number - 1] if number else 0, self.stops[number]) for number in numbers]
         # All replies are encoded first, so that an invalid run raises before any client is answered.
         replies = [
