@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import pytest
 
 from sadik.client import Client, Limits, Session
+from sadik.client.cluster import Cluster
 from sadik.client.routes import node_hint
 from sadik.errors import InvalidRequest, Overloaded, Unavailable
 from sadik.kernels import digest
@@ -428,13 +429,17 @@ def test_write_that_was_refused_is_tried_again(refusal):
 
 
 @pytest.mark.parametrize(("refusal", "kind"), [(BUSY, Overloaded), (REFUSED, Unavailable)])
-def test_refusal_that_lasts_is_reported_as_one(refusal, kind):
+def test_refusal_that_lasts_is_reported_as_one(refusal, kind, monkeypatch):
     """At the deadline: refused, with the node's own reason."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: refusal) as node, client(node) as session:
+            # No attempt begins near the deadline, because a late reply would make its outcome unknown.
+            now, pause_s = asyncio.get_running_loop().time, Cluster.pause_s
+            last_s = now() + 0.5
+            monkeypatch.setattr(Cluster, "pause_s", lambda *given: pause_s(*given) if now() < last_s else 5)
             with pytest.raises(kind) as caught:
-                await session.put(KEY, b"x", timeout_ms=500)
+                await session.put(KEY, b"x", timeout_ms=5000)
             assert caught.value.maybe_applied is False
             assert str(caught.value) in refusal.decode()
             # With pauses in between: some ten in this time, not thousands.

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import signal
 import sys
 import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import NamedTuple
 
 import pytest
@@ -166,9 +168,12 @@ def test_celery_does_ten_thousand_tasks_while_a_node_is_killed(serve):
 
 
 @needs_package("rq")
-def test_rq(serve):
+def test_rq(serve, request):
     from rq import Queue, SimpleWorker
 
+    # A worker leaves its signal handlers behind, and later tests run in this process.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        request.addfinalizer(partial(signal.signal, number, signal.getsignal(number)))
     server = serve("rq:queue:default")
     with redis.Redis(HOST, server.port) as client:
         jobs, sent = Queue(connection=client), []
