@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
 from sadik.features.collections import hidden_elements, revival
@@ -228,8 +226,7 @@ def test_an_unreadable_due_key_holds_back_proofs_until_it_is_lost(monkeypatch):
     node = Replica(has_peers=True)
     key = node.plant(head(10, 50), fields=[string(20)], due=50)
     node.collector.end_scan()
-    unreadable = {}
-    node.store.trees = Mock(unreadable=unreadable, note_unreadable=lambda d: unreadable.setdefault(d, False))
+    node.store.trees = Trees(0)
     damaged = [key._replace(value=None)]
     monkeypatch.setattr(node.store.engine, "entries", lambda digests, *limit: damaged if digests else [])
 
@@ -239,5 +236,5 @@ def test_an_unreadable_due_key_holds_back_proofs_until_it_is_lost(monkeypatch):
         return node.collector.has_cleared(NOW)
 
     assert not has_cleared()
-    unreadable[key.digest] = True
+    node.store.trees.unreadable[key.digest] = True
     assert has_cleared()
