@@ -9,6 +9,7 @@ from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from sadik.node.data.items import HashedKey
 from sadik.node.data.pages import page_of
+from sadik.node.data.trees import Trees
 from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.garbage_collection.crafted import (
     NOW,
