@@ -65,10 +65,10 @@ class EmbeddedNode(Node):
         config: NodeConfig,
         environment: Environment,
         directory: DataDirectory,
-        seed_state: Mapping[str, bytes],
+        kept: Mapping[str, bytes],
     ) -> None:
-        """``seed_state`` has the gossip tables that a seed sent when this node joined."""
-        super().__init__(config, environment, directory, seed_state)
+        """``kept`` has the gossip tables that a seed sent when this node joined."""
+        super().__init__(config, environment, directory, kept)
         members, store, timeout_ms = self.members, self.store, config.limits.request_timeout_ms
         self._stopping: asyncio.Task[None] | None = None
         # ``Node.open`` passes the first view to ``_on_view`` after this constructor has returned.
