@@ -160,7 +160,7 @@ class PurgeHistory:
             self._persist_timestamp(_CLEAN, history.stamp)
 
     def _can_refill(self, bucket: Bucket) -> bool:
-        """Whether each of this node's partitions of a bucket has a complete replica on a newer disk."""
+        """Return True if this node can copy each of its partitions from a complete, newer replica."""
         view = self._core.batches.view
         # A row of node numbers per partition.
         primaries = view.targets(bucket.properties.n, bucket.name).primaries

@@ -364,8 +364,8 @@ class CollectionComparer:
         previous = asked.cached.progress_of(node).unexplained_fingerprint
         asked.cached.note_progress(node, answer.incarnation, answer.mark, unexplained)
         if unexplained and unexplained == previous:
-            # The same difference twice is not a write in flight. Unless clock skew explains it, the replica
-            # needs the repair of a comparison by parts.
+            # Two reads have found the same difference, so no write in flight causes it. Unless clock skew
+            # near an expiry explains it, a comparison by parts must repair the replica.
             return self._is_near_expiry(asked.cached)
         return True
 

@@ -249,7 +249,7 @@ class HiddenElements:
     def _cleared_at_of(self, digest: bytes, stored: bytes, bucket: Bucket, at_ms: int) -> int:
         """Return the timestamp up to which a key's version set hides elements; 0 if none is left."""
         kind, _, cleared_at, _, _, _, _ = typed.glance(stored, bucket.flushed_at, at_ms, element=False)
-        # What only a flush hides is left to the full scan.
+        # The full scan removes the elements that only a flush hides.
         if cleared_at <= bucket.flushed_at:
             return 0
         # A live collection needs no second pass for a clear timestamp that an earlier one has applied.
