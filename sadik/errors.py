@@ -15,6 +15,11 @@ def cause_of(error: object) -> str:
     return str(error).partition(";")[0]
 
 
+def without_refusal(error: object) -> str:
+    """Return an error's text without ``NOTHING_DONE``, for a caller whose earlier steps have taken effect."""
+    return str(error).removesuffix(f"; {NOTHING_DONE}")
+
+
 class SadikError(Exception):
     """Root of all errors raised by Sadik on purpose."""
 

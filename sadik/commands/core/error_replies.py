@@ -11,7 +11,6 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Encoded, Failure, Reply
 from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
-    NOTHING_DONE,
     ClockError,
     InternalError,
     Overloaded,
@@ -20,6 +19,7 @@ from sadik.errors import (
     StorageError,
     StorageFull,
     Unavailable,
+    without_refusal,
 )
 from sadik.node.health import NOTHING_WAS_READ
 
@@ -95,8 +95,7 @@ def outcome_unknown(reply: Failure, what: str = "it") -> Failure:
     if UNKNOWN in text:
         return reply
     if what == "it":
-        # "Nothing was done" is true only of the step that has failed.
-        text = text.removesuffix(f"; {NOTHING_DONE}")
+        text = without_refusal(text)
     return Failure(f"{text}; {what} {UNKNOWN}")
 
 

@@ -16,7 +16,7 @@ import msgspec
 import numpy as np
 
 from sadik.causality.resolvers import load_resolver
-from sadik.errors import NOTHING_DONE, InvalidRequest, LimitReached, SadikError, Unavailable
+from sadik.errors import NOTHING_DONE, InvalidRequest, LimitReached, SadikError, Unavailable, without_refusal
 from sadik.features.access.permissions import refuse_spare
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.leader_requests import LeaderRequests
@@ -87,7 +87,7 @@ class BucketChanges(PropertyChanges):
             failures, key=lambda failure: not isinstance(failure, SadikError) or _may_have_applied(failure)
         )
         if done and isinstance(worst, SadikError):
-            reason = str(worst).removesuffix(f"; {NOTHING_DONE}")
+            reason = without_refusal(worst)
             text = f"{reason}; {done} of {len(buckets)} buckets are flushed"
             raise Unavailable(text, maybe_applied=True) from worst
         raise worst

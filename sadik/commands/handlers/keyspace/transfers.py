@@ -19,7 +19,7 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.handlers.datatypes.whole_collections import fits_one_commit
 from sadik.commands.handlers.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, dump_in, run_each
 from sadik.comms.messages import decoded, encode
-from sadik.errors import NOTHING_DONE
+from sadik.errors import without_refusal
 from sadik.features.collections.stream_records import GROUPS
 from sadik.kernels import typed
 
@@ -47,7 +47,7 @@ class TransferEnd:
         try:
             yield
         except CommandError as failure:
-            cause = str(failure).removesuffix(f"; {NOTHING_DONE}")
+            cause = without_refusal(failure)
             raise CommandError(f"{cause}; the {self._verb} {UNKNOWN}: {state}") from failure
 
     async def read(self) -> list[Dump]:
