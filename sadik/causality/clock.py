@@ -159,8 +159,8 @@ class HybridClock:
         """Return how far the last timestamp is ahead of the wall clock; 0 if it is not ahead."""
         return max(0, stamp_ms(self._last) - _wall_ms(self._clock))
 
-    def _too_far(self, stamp: int, wall_ms: int) -> ClockError:
+    def _too_far(self, timestamp: int, wall_ms: int) -> ClockError:
         return ClockError(
-            f"node {self._node}: a timestamp would be {stamp_ms(stamp) - wall_ms} ms ahead of its wall "
-            f"clock, but only {self._offset_max_ms} ms are allowed"
+            f"node {self._node}: a timestamp would be {stamp_ms(timestamp) - wall_ms} ms ahead of its "
+            f"wall clock, but only {self._offset_max_ms} ms are allowed"
         )

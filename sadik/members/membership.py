@@ -97,7 +97,7 @@ class Membership:
 
     Args:
         stored: The last values given to ``store``, by name.
-        told: For a new node, the same values from the answer to its JOIN.
+        seed_state: For a new node, the same values from the answer to its JOIN.
         store: Persists a small value. If it raises StorageError, it is called again later.
         compute: Runs long computations in a thread, as ``Worker.compute``.
         shared: Further tables that gossip spreads, besides the members and the layout.
@@ -125,7 +125,7 @@ class Membership:
         clock: Clock,
         entropy: Entropy,
         stored: Mapping[str, bytes],
-        told: Mapping[str, bytes] | None = None,
+        seed_state: Mapping[str, bytes] | None = None,
         store: Callable[[str, bytes], None],
         compute: Callable[[Work, Done], None],
         shared: Sequence[SharedTable] = (),
@@ -144,8 +144,8 @@ class Membership:
         self._store = store
         self._compute = compute
         self._seeds = tuple(seeds)
-        self._table = open_members(stored or told or {})
-        self.state: LayoutState = open_layout(node_info, stored or told or {})
+        self._table = open_members(stored or seed_state or {})
+        self.state: LayoutState = open_layout(node_info, stored or seed_state or {})
         self.reports = RebalancingReports()
         self.health = MemberHealth(clock)
         self.proofs = ProofRecord(stored, store, is_founder=node_info.founder, directory=node_info.directory)

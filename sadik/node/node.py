@@ -217,7 +217,7 @@ class Node:
             clock=self.clock,
             entropy=self.entropy,
             stored=self.cluster_state.stored,
-            told=seed_state,
+            seed_state=seed_state,
             store=self.cluster_state.save,
             compute=self._worker.compute,
             shared=[self.buckets],

@@ -49,9 +49,9 @@ class NewerKeys:
         return sum(replies_in(await self._endpoint.ask_each(keys_by_node, lane=BULK)).values())
 
     def _answer(self, sender: NodeId, keys: BackedUpKeys) -> int:
-        digests, stamps = split_digests(keys.digests), list[int]()
+        digests, timestamps = split_digests(keys.digests), list[int]()
         # `sets` may return fewer than it was asked for, to stay within `_READ_BYTES`.
-        while len(stamps) < len(digests):
-            version_sets = self._store.sets(digests[len(stamps) :], _READ_BYTES)
-            stamps += [versions.timestamp_max(stored) if stored else 0 for stored in version_sets]
-        return sum(map(int.__gt__, stamps, keys.stamps))
+        while len(timestamps) < len(digests):
+            version_sets = self._store.sets(digests[len(timestamps) :], _READ_BYTES)
+            timestamps += [versions.timestamp_max(stored) if stored else 0 for stored in version_sets]
+        return sum(map(int.__gt__, timestamps, keys.stamps))

@@ -223,8 +223,8 @@ class RestoreService:
         for node in sorted(shares, key=lambda node: node != self._me):
             if indexes := sorted(unassigned.intersection(shares[node])):
                 unassigned.difference_update(indexes)
-                stamps = [versions.timestamp_max(batch.payload(i)) for i in indexes]
-                requests[node] = BackedUpKeys(b"".join(map(batch.digest, indexes)), stamps)
+                timestamps = [versions.timestamp_max(batch.payload(i)) for i in indexes]
+                requests[node] = BackedUpKeys(b"".join(map(batch.digest, indexes)), timestamps)
         return await self._newer.count(requests)
 
     async def _merge_on_replica(self, node: NodeId, packet: bytes) -> bytes:

@@ -34,7 +34,7 @@ class Preloader(BackgroundWorker):
 
     def is_warm(self) -> bool:
         """False while requests would wait for a collection that is being loaded."""
-        # After the first error, loads may never succeed, so nobody waits for them any more.
+        # After the first error, loads may never succeed, so no command waits for them any more.
         return self._is_warm or self.status.errors > 0
 
     async def _run(self) -> None:

@@ -103,7 +103,7 @@ class StrongService(Feature):
         # ``Node.close`` stops the ticks before it calls ``close``.
         self._is_running = False
         self._is_tick_due = False
-        self._was_in_doubt = False
+        self._had_unverified_keys = False
         # By storage space, the hard states of staged copies whose new incarnation is not stored yet.
         self._unsaved_staged: dict[int, HardState] = {}
         for name in store.buckets.names():
@@ -363,13 +363,13 @@ class StrongService(Feature):
         (``node/purging/unverified_keys.py``). Until then the buckets get no ticks and no new sessions.
         """
         in_doubt = self._store.engine.in_doubt
-        if in_doubt and not self._was_in_doubt:
+        if in_doubt and not self._had_unverified_keys:
             self._renew_incarnations()
         if in_doubt:
             # The next tick retries a failure, and ``before_accepting_loss`` insists on success.
             with suppress(StorageError):
                 self._save_incarnations()
-        self._was_in_doubt = in_doubt
+        self._had_unverified_keys = in_doubt
 
     def _renew_incarnations(self) -> None:
         """Make this node a new voter in all buckets, including the staged copies of conversions.

@@ -299,7 +299,7 @@ class Conversions(Feature):
         """End this node's work on a bucket before another driver begins.
 
         ``WritePauses`` awaits this before it confirms a phase. If two nodes begin a conversion at the same
-        time, gossip keeps one of them, and the other node's task must not go on changing the bucket. A task
+        time, gossip keeps one of them, and the other node's task must stop changing the bucket. A task
         that only announces a switch may continue, because any member may do that.
         """
         conversion = self._driver.conversion_of(name)

@@ -17,7 +17,7 @@ cdef class WriteTimestamps(RecordContainer):
     cdef public Bucket bucket
     cdef public object now_ms
     cdef public bint needs_quorum, has_read, is_dependent
-    cdef uint64_t _last_issued, _issue_limit, _step_timestamp, _backdating_floor
+    cdef uint64_t _last_issued, _issue_limit, _step_timestamp, _backdating_min
 
     cdef _init_timestamps(self, BatchStore store, Bucket bucket, bint needs_quorum)
     cdef _advance_clock(self)

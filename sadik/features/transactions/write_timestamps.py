@@ -33,7 +33,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.records import Record, RecordContainer
 from sadik.node.data.store import Store
-from sadik.node.data.timestamps import BACKDATING_ROOM
+from sadik.node.data.timestamps import BACKDATING_GAP
 
 _HASH: Final = typed.HASH
 _LIST: Final = typed.LIST
@@ -78,7 +78,7 @@ class WriteTimestamps(RecordContainer):
         # The shared timestamp of the current step.
         self._step_timestamp = 0
         # The cached result of ``update_earliest``.
-        self._backdating_floor = 0
+        self._backdating_min = 0
 
     def _begin_timestamp_step(self) -> None:
         """Forget the previous step's shared timestamp, and what it has read."""
@@ -96,7 +96,7 @@ class WriteTimestamps(RecordContainer):
         elif self.needs_quorum:
             # Leave some timestamps unused below the first one. Otherwise another node's backdated update,
             # which ranks just above what it has read, could overtake this transaction's SET.
-            hybrid.reserve(BACKDATING_ROOM)
+            hybrid.reserve(BACKDATING_GAP)
         self._last_issued = hybrid.mint(timestamp)
         self._issue_limit = self.store.timestamp_limit()
         return self._last_issued
@@ -190,12 +190,12 @@ class WriteTimestamps(RecordContainer):
         It is above all that may have been purged here, because another replica's copy of that would hide the
         write.
         """
-        if not self._backdating_floor:
-            self._backdating_floor = self.store.backdating.earliest(
+        if not self._backdating_min:
+            self._backdating_min = self.store.backdating.earliest(
                 self.now_ms, self.horizon, self.bucket.evicts
             )
-            self._backdating_floor = max(self._backdating_floor, self.store.backdating.timestamp_min)
-        return self._backdating_floor
+            self._backdating_min = max(self._backdating_min, self.store.backdating.timestamp_min)
+        return self._backdating_min
 
     def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
         """Raise a backdated timestamp above the failed updates of earlier coordinators."""
@@ -227,7 +227,7 @@ class WriteTimestamps(RecordContainer):
         rejects the run. The check covers the writes that have called ``update_earliest``, which include
         increments and TTLs (``series_earliest``).
         """
-        return 0 < self._backdating_floor < self.store.backdating.timestamp_min
+        return 0 < self._backdating_min < self.store.backdating.timestamp_min
 
 
 def _has_typed_values(stored: bytes) -> bool:

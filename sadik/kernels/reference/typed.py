@@ -88,7 +88,7 @@ STREAM: Final = 5
 _SERIES_IDLE_MAX: Final = 864_000_000 << 16
 """A series that has been idle for this long is not extended: ten days, in timestamp units."""
 _SERIES_GAP: Final = 128
-"""Half of ``BACKDATING_ROOM``: a series starts above concurrent backdated updates, below blind writes."""
+"""Half of ``BACKDATING_GAP``: a series starts above concurrent backdated updates, below blind writes."""
 _TOTAL: Final = struct.Struct("<Q16s")
 _HEAD: Final = struct.Struct("<QQB")
 

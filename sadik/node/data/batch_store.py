@@ -47,7 +47,7 @@ from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import Record, RecordContainer
 from sadik.node.data.timestamp_bound import TimestampBound
-from sadik.node.data.timestamps import BACKDATING_ROOM
+from sadik.node.data.timestamps import BACKDATING_GAP
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.log_engine import cold_reads_of
@@ -349,9 +349,9 @@ class BatchStore(RecordContainer):
         # Leave some timestamps unused below the batch. If another node concurrently updates one of its keys,
         # it backdates that update to just above the key's previous write. The gap keeps the update below this
         # batch's SET, even if the previous write took the last timestamp of this node's clock.
-        room = BACKDATING_ROOM if has_replicated_writes else 0
-        timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(room + batch.count)
-        timestamp_first += room
+        gap = BACKDATING_GAP if has_replicated_writes else 0
+        timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
+        timestamp_first += gap
         self.applied_at = now_ms << TIMESTAMP_LOGIC_BITS
         # How far back an update, and a new series of increments, may be dated. 0 is not at all.
         update_earliest = series_earliest = 0

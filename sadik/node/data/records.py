@@ -48,7 +48,7 @@ _STRING_VALUE: Final = 0
 _NO_VALUE: Final = versions.Value(
     actor=0, stamp=0, flags=0, kind=0, expires_at_ms=-1, metadata=b"", payload=b""
 )
-"""Stands in for the base value of a counter that has none."""
+"""A placeholder for the base value of a counter that has none."""
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _TOMBSTONE: Final = versions.TOMBSTONE
 _HEAD_VALUE: Final = typed.HEAD

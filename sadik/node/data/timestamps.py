@@ -36,10 +36,10 @@ from sadik.errors import ClockError
 from sadik.ids import TIMESTAMP_LOGIC_BITS, stamp_ms
 from sadik.node.data.dot_source import DotSource
 
-BACKDATING_ROOM: Final = 256
+BACKDATING_GAP: Final = 256
 """The number of timestamps left unused below each batch of writes.
 
-Another node backdates an update to just above the key's previous write. This room keeps that update below a
+Another node backdates an update to just above the key's previous write. This gap keeps that update below a
 SET of the batch, even within one millisecond.
 """
 EXPIRY_CHANGE_REACH: Final = 3_600_000 << TIMESTAMP_LOGIC_BITS

@@ -64,7 +64,7 @@ class RecordDelivery:
         )
 
     def _is_obsolete(self, digest: bytes, name: bytes) -> bool:
-        """Return True for a hint from before a bucket conversion, which replicas reject for good.
+        """Return True for a hint from before a bucket conversion, which replicas will always reject.
 
         An old disk may have such hints. Either the bucket has become strongly consistent, or a new
         ``generation`` has given the key another digest.

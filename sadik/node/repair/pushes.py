@@ -93,7 +93,7 @@ async def push_hints(peers: Peers, view: View, node: NodeId, items: Sequence[Ite
     try:
         flags = (await messages.ask(call, request, messages.Flags)).flags
     except Unavailable:
-        # The peer has another layout or does not answer. The question only saves traffic, so push all.
+        # The peer has another layout or does not answer. This request only saves traffic, so push all.
         flags = b""
     # The peer syncs before it answers, so an equal key is as durable there as a pushed one. The reply may
     # cover only the first keys, and the others are pushed.

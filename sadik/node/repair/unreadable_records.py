@@ -17,7 +17,7 @@ permanently corrupt and absent from all other replicas, but not given up. Reads 
 but rebalancing and tombstone purging do not wait for it, because no repair can come.
 
 A record that another replica cannot read either is never lost, because that replica's error may be transient.
-If both are corrupt for good and no other has the key, proofs wait until a client writes the key again.
+If both are permanently corrupt and no other has the key, proofs wait until a client writes the key again.
 """
 
 from __future__ import annotations

@@ -160,10 +160,10 @@ async def export_keys(request: Request[None]) -> web.Response:
     if not takes_parts:
         found, following = await lines.page(bucket, parse_number(number, "cursor"))
     elif re.fullmatch("([0-9a-f]{2})*", within):
-        found, following, place = await lines.part(
+        found, following, position = await lines.part(
             bucket, parse_number(number, "cursor"), bytes.fromhex(within)
         )
-        within = place.hex()
+        within = position.hex()
     else:
         raise InvalidRequest("invalid export cursor")
     headers = {"Content-Type": LINES, ORDER_HEADER: lines.key_order(bucket)}

@@ -11,10 +11,10 @@ cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
     batch=Batch, allowed_partitions=bytes, local_status=bytes, shift=int, partition=int, first=Py_ssize_t,
     stop=Py_ssize_t,
     i=Py_ssize_t,
-    places=bytearray, kinds=bytearray, digests=bytearray,
+    routing=bytearray, kinds=bytearray, digests=bytearray,
 )
 cpdef choose(PendingBatch pending, BatchSpan span, routes, store, dict avoided, bint is_hop_slow)
-@cython.locals(bases=dict, places=bytearray, cursor=Py_ssize_t, is_listed=bint, answer=tuple)
+@cython.locals(bases=dict, routing=bytearray, cursor=Py_ssize_t, is_listed=bint, answer=tuple)
 cpdef list take_first_answers(PendingBatch pending, index, list differences)
 @cython.locals(batch=Batch, sub_batch=Batch, bases=dict, merged=dict)
 cpdef answer_direct(PendingBatch pending, runs, store)

@@ -78,7 +78,7 @@ def choose(
         or store.cold_reads.is_active
     ):
         return
-    places, kinds, digests = batch.routing, batch.kinds, batch.digests
+    routing, kinds, digests = batch.routing, batch.kinds, batch.digests
     local_status = bytes(pending.stored.status)
     shift, first = 16 - routes.view.partition_bits, 0
     # Decide separately for each run, which is the operations of one client.
@@ -87,14 +87,14 @@ def choose(
         for i in range(max(first, span.first), min(stop, span.stop)):
             # The leading bits of the digest's first two bytes are the partition.
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
-            if places[i] == _OTHER and allowed_partitions[partition]:
+            if routing[i] == _OTHER and allowed_partitions[partition]:
                 chosen.append(i)
         # Forward the run after all if it has a write: that goes to its coordinator, and a direct read could
         # reach the replicas first and miss it. Also forward it if this node has a leftover copy of a key, for
         # example from an earlier layout. That copy gets no more writes, so it must not count.
         if chosen:
             for i in range(first, stop):
-                if kinds[i] & _WRITES or (places[i] == _OTHER and local_status[i] != _ABSENT):
+                if kinds[i] & _WRITES or (routing[i] == _OTHER and local_status[i] != _ABSENT):
                     chosen = []
         if chosen and pending.direct_reads is None:
             # ``applied_at`` is normally set when the local replica runs the batch, which it may not do here.
@@ -102,7 +102,7 @@ def choose(
             pending.applied_at = timestamp_at(store.clock.wall_ms())
             pending.direct_reads = {}
         for i in chosen:
-            places[i] = columns.HERE_BLIND
+            routing[i] = columns.HERE_BLIND
         first = stop
 
 
@@ -138,7 +138,7 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
     """
-    bases, places = pending.direct_reads, pending.batch.routing
+    bases, routing = pending.direct_reads, pending.batch.routing
     assert bases is not None
     differing, cursor = [], 0
     for position, i in enumerate(memoryview(index).cast("i").tolist()):
@@ -149,7 +149,7 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
             answer = differences[cursor]
             cursor += 1
         _, status, version_set = answer
-        if places[i] != columns.HERE_BLIND:
+        if routing[i] != columns.HERE_BLIND:
             if is_listed:
                 differing.append(answer)
         elif status == replica.UNREADABLE:

@@ -413,7 +413,7 @@ class AntiEntropy(BackgroundWorker):
         """Record the three independent results of a round of all partitions that had no failure."""
         # 1. This node's losses are repaired. That needs every node, even one that is down: if A is wiped
         # while B is down, B may have the only copy of a write that A and B had acknowledged.
-        # Refused keys are ignored, because an oversized one would keep the node incomplete for good.
+        # Refused keys are ignored, because an oversized one would keep the node incomplete forever.
         if kind is not RoundKind.PERIODIC and not self._has_left_out_nodes:
             self.rounds_with_all_nodes += 1
             # The round repairs only the losses from before its start. A later one, such as a second drop of
