@@ -66,10 +66,10 @@ _CLASS_OF: Final = {event: letter for letter, events in _EVENTS.items() for even
 _COMMAND_CLASSES: Final = "g$lshztmn"
 _FAST_WRITE_CLASSES: Final = "g$shzn"
 """The classes of the events of the writes in ``csrc/redis/resp_fast_path.pxd``. Extend it for a new one."""
-_REMOVAL_CLASSES: Final = "xeh"
-"""The classes of ``expired``, ``evicted`` and ``hexpired``. Watching for removals adds a read to each write.
+_REMOVAL_CLASSES: Final = "xehg"
+"""The classes of ``expired``, ``evicted``, ``hexpired``, and the ``del`` after a hash's last field expires.
 
-Without one of these classes, the ``del`` (class g) after the expiry of a hash's last field is not published.
+Watching for removals adds a read to each write.
 """
 _BEFORE_EXPIRY_MS: Final = 0
 """The time at which ``typed.look`` shows a record as if nothing had expired."""

@@ -382,3 +382,14 @@ def test_a_node_that_has_missed_a_later_expiry_does_not_announce_the_old_one(wri
             assert Counter(await heard(listener, 23)) == {f"{event} {key}": 1 for key in range(20, 40)}
 
     run(scenario())
+
+
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_expiry_of_the_last_field_publishes_del_with_only_generic_events(bucket: str) -> None:
+    async def scenario() -> None:
+        async with serving(3, bucket) as nodes:
+            listener = await subscriber(nodes, "Eg")
+            await nodes.caller("n1")("HSETEX", "h", "PX", 100, "FIELDS", 1, "a", 1)
+            assert await heard(listener, 2.7) == ["del h"]
+
+    run(scenario())
