@@ -1,4 +1,4 @@
-"""A new cluster in one event loop, and clients on its ports for Redis Cluster."""
+"""A new cluster in one event loop, with clients on its Redis Cluster ports."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def address_of(name: str) -> Address:
 
 
 class ClusterClient(NodeClient):
-    """A client on the port for Redis Cluster."""
+    """A client on the Redis Cluster port."""
 
     def __init__(self, server: RespServer, clock: Any, number: int) -> None:
         self.connection = ClusterConnection(server, server.cluster, clock)
@@ -37,20 +37,20 @@ class ClusterClient(NodeClient):
         return decode(await self.call(*words))
 
     async def owners(self) -> list[str]:
-        """The name of the node of each slot, by CLUSTER SLOTS."""
-        found: list[str] = []
+        """The name of the node that serves each slot, according to CLUSTER SLOTS."""
+        names: list[str] = []
         for first, last, (_, port, *_) in await self.ask(b"CLUSTER", b"SLOTS"):
-            assert first == len(found)
-            found += [f"n{port - 6000}"] * (last + 1 - first)
-        assert len(found) == digest.SLOTS
-        return found
+            assert first == len(names)
+            names += [f"n{port - 6000}"] * (last + 1 - first)
+        assert len(names) == digest.SLOTS
+        return names
 
 
 class SlotCluster(Cluster):
-    """A new cluster. The nodes in ``portless`` have no port for clients of Redis Cluster.
+    """A new cluster. The nodes in ``portless`` have no Redis Cluster port.
 
     Attributes:
-        places: By node, the texts of the arguments of ``ClusterPort.announce``, if they are unusual.
+        announced: Per node, the addresses to pass to ``ClusterPort.announce`` instead of the defaults.
     """
 
     portless: Collection[str] = ()
@@ -75,7 +75,7 @@ class SlotCluster(Cluster):
         return ClusterClient(life.server, life.clock, self._clients)
 
     async def calm(self) -> None:
-        """Let so much time pass that nodes send MOVED again."""
+        """Wait until every node's slot map has settled, so that nodes send MOVED again."""
         ports = [life.server.cluster for life in self.lives.values() if life.server is not None]
         await self.wait_until(lambda: all([port.is_map_settled() for port in ports]))  # noqa: C419
 
@@ -93,9 +93,9 @@ async def slot_cluster(
     places: Mapping[str, Sequence[str]] | None = None,
     **options: Any,
 ) -> AsyncIterator[SlotCluster]:
-    """A cluster that has its layout and its maps; closed at the end."""
-    made = SlotCluster(nodes, slots=True, **options)
-    made.portless, made.places = portless, places or {}
-    async with made:
-        await made.calm()
-        yield made
+    """A cluster with a layout and settled slot maps, closed on exit."""
+    cluster = SlotCluster(nodes, slots=True, **options)
+    cluster.portless, cluster.places = portless, places or {}
+    async with cluster:
+        await cluster.calm()
+        yield cluster

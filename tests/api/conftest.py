@@ -1,4 +1,4 @@
-"""Quick hashes of passwords, an empty node, and a real Redis for tests that compare replies."""
+"""Fixtures: cheap password hashing, an empty node, and a real Redis for tests that compare replies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
 
 @pytest.fixture
 def port_of_redis_7_2(tmp_path: Path) -> Iterator[int]:
-    """An empty Redis of the version that Sadik names to its clients."""
+    """An empty Redis of the version that Sadik reports to its clients."""
     if "redis-7.2" not in SERVERS:
         pytest.skip("Redis 7.2 is not installed")
     with running_redis(str(tmp_path), SERVERS["redis-7.2"]) as port:
@@ -37,12 +37,12 @@ def redis_7_2(port_of_redis_7_2: int) -> Iterator[Redis]:
 
 @pytest.fixture
 def sadik() -> Iterator[Harness]:
-    """One connection to a node with nothing in it."""
+    """One connection to an empty node."""
     with Harness() as harness:
         yield harness
 
 
 @pytest.fixture(autouse=True)
 def quick_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A real one takes a quarter of a second, many times in some tests."""
+    """A real password hash takes a quarter of a second, and some tests compute many."""
     monkeypatch.setattr(logins, "_COST", 1 << 4)

@@ -1,4 +1,4 @@
-"""A cluster of two nodes as its operator sees it, for tests of the HTTP face: documents, orders, faults."""
+"""A fake administration of a two-node cluster for HTTP API tests: canned documents, injectable faults."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class NoOtherProcesses:
 
 
 class FakeAdministration:
-    """Answers like the administration of a node, and writes down its orders.
+    """Responds like a node's administration, and records the operator's commands.
 
     Attributes:
-        fault: While set, raised in place of any answer.
-        orders: The orders, in the order in which they came.
+        fault: While set, raised instead of any response.
+        orders: The operator's commands, in order of arrival.
     """
 
     def __init__(self) -> None:
@@ -131,14 +131,14 @@ class FakeAdministration:
 
     def members(self) -> dict[str, Any]:
         self._fail()
-        texts = {"peer": "10.0.0.1:7381", "resp": "10.0.0.1:7379", "http": "10.0.0.1:7380", "zone": "a"}
+        addresses = {"peer": "10.0.0.1:7381", "resp": "10.0.0.1:7379", "http": "10.0.0.1:7380", "zone": "a"}
         member = {
             "node": "n1",
             "state": "alive",
             "in_layout": True,
             "incarnation": 1,
             "actor": "00000000000a11ce",
-            **texts,
+            **addresses,
             "host": "h1",
             "capacity": 100,
             "since_ms": 1_700_000_000_000,

@@ -1,4 +1,4 @@
-"""A node's part in backups for tests of the HTTP face; its faults are those of the administration."""
+"""Fake backup services for HTTP API tests. They raise the fault that is set on the fake administration."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ class FakeCheckpoints:
         self._fail()
         files = [{"name": f"{part}/0000000001.segment", "bytes": 5}]
         contents = {"BIRTH": "e30="}
-        held = {"checkpoint": "c", "path": "/data", "pending": False, "conversions": "0"}
-        return held | {"contents": contents, "files": files}
+        description = {"checkpoint": "c", "path": "/data", "pending": False, "conversions": "0"}
+        return description | {"contents": contents, "files": files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
         self._fail()

@@ -1,6 +1,6 @@
-"""Commands with canned replies, for tests of the HTTP face.
+"""Commands with canned replies, for HTTP API tests.
 
-The key ``none`` does not exist, ``bytes`` has an element that is no text, and ``other`` is of another type.
+The key ``none`` does not exist, ``bytes`` has an element that is not UTF-8, and ``other`` has the wrong type.
 """
 
 from __future__ import annotations

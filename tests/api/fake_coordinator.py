@@ -1,7 +1,8 @@
-"""A coordinator in memory, for tests of the HTTP face: real causality on plain lists, and faults on request.
+"""An in-memory coordinator for HTTP API tests, with real causality tracking and injectable faults.
 
-Every write gets the next dot of one actor. A key holds what has been seen and the values alive; a context is
-a digest of the address and the stamp it covers, so foreign and damaged ones are known.
+Every write gets the next dot of a single actor. A key stores the latest timestamp seen and the live values. A
+context encodes a digest of the address and the timestamp that it covers, so foreign and damaged contexts are
+detected.
 """
 
 from __future__ import annotations
@@ -29,22 +30,22 @@ WALL_MS = 1_700_000_000_000
 
 
 @dataclass
-class Held:
+class StoredRecord:
     seen: int = 0
     values: list[versions.Value] = field(default_factory=list)
 
 
 class FakeCoordinator:
-    """Stands for a node and its services, and answers from a dictionary.
+    """Fakes a node and its services, and serves requests from a dictionary.
 
     Attributes:
-        fault: While set, raised by the next operations, which then do nothing else.
+        fault: While set, operations raise it and do nothing else.
         gate: While set, reads and writes wait for it first, as in a slow cluster.
         calls: Name and arguments of every operation.
     """
 
     def __init__(self) -> None:
-        self.held: dict[tuple[bytes, bytes], Held] = {}
+        self.held: dict[tuple[bytes, bytes], StoredRecord] = {}
         self.bucket_properties: dict[bytes, BucketProperties] = {}
         self.fault: Exception | None = None
         self.gate: asyncio.Event | None = None
@@ -62,11 +63,11 @@ class FakeCoordinator:
 
     async def read(self, bucket: bytes, key: bytes, options: RequestOptions) -> ReadOutcome:
         await self._begin("read", bucket, key, options)
-        held = self.held.get((bucket, key))
-        if held is None:
+        record = self.held.get((bucket, key))
+        if record is None:
             return ReadOutcome([], b"")
-        live = [value for value in held.values if not value.flags]
-        return ReadOutcome(live, _context(bucket, key, held.seen))
+        live = [value for value in record.values if not value.flags]
+        return ReadOutcome(live, _context(bucket, key, record.seen))
 
     async def write(
         self,
@@ -124,7 +125,7 @@ class FakeCoordinator:
 
     async def remove(self, bucket: bytes) -> bool:
         is_known = bucket in self.listed()
-        self.held = {address: one for address, one in self.held.items() if address[0] != bucket}
+        self.held = {address: record for address, record in self.held.items() if address[0] != bucket}
         self.bucket_properties.pop(bucket, None)
         return is_known
 
@@ -134,14 +135,14 @@ class FakeCoordinator:
 
     async def explain(self, bucket: bytes, key: bytes) -> KeyExplanation:
         self._fail()
-        held = self.held.get((bucket, key), Held())
+        record = self.held.get((bucket, key), StoredRecord())
         replica = ReplicaView(
             node="n1",
             role="primary",
             up=True,
-            state="stored" if held.values else "absent",
-            entries=[(ACTOR, held.seen)],
-            siblings=len(held.values),
+            state="stored" if record.values else "absent",
+            entries=[(ACTOR, record.seen)],
+            siblings=len(record.values),
             bytes=99,
         )
         return KeyExplanation(bucket, key, "ab" * 16, (1 << 64) - 1, 7, 1, 1, 1, [replica])
@@ -177,14 +178,14 @@ class FakeCoordinator:
         payload: bytes,
     ) -> WriteReply:
         covered = 0 if not context else _covered(bucket, key, context)
-        held = self.held.get((bucket, key), Held())
-        kept = [value for value in held.values if value.stamp > covered]
-        if len(kept) >= 64:
+        record = self.held.get((bucket, key), StoredRecord())
+        siblings = [value for value in record.values if value.stamp > covered]
+        if len(siblings) >= 64:
             raise LimitReached("64 siblings")
         self._timestamp += 1 << 16
         value = versions.Value(ACTOR, self._timestamp, flags, 0, expires_at_ms, metadata, payload)
-        self.held[bucket, key] = Held(self._timestamp, [value, *kept])
-        return WriteReply(None if kept else _context(bucket, key, self._timestamp))
+        self.held[bucket, key] = StoredRecord(self._timestamp, [value, *siblings])
+        return WriteReply(None if siblings else _context(bucket, key, self._timestamp))
 
 
 def _context(bucket: bytes, key: bytes, seen: int) -> bytes:

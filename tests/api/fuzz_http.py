@@ -1,8 +1,8 @@
-"""Hostile HTTP from a seed, and an in-process bench that throws it at a server's protocol objects.
+"""Seeded malformed HTTP, and an in-process bench that feeds it to a server's protocol objects.
 
-Inputs are whole conversations: one to four requests, most of them nearly right, because what is wholly wrong
-is refused at the first byte. They are damaged (bytes flipped, cut, doubled, spliced from others) and cut into
-pieces at random places.
+Inputs are whole conversations of one to four requests. Most are nearly valid, because pure garbage is
+rejected at the first byte. They are mutated (bytes flipped, cut, doubled, spliced from others) and split into
+pieces at random offsets.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.api.fake_coordinator import FakeCoordinator
 from tests.api.login_parts import logins
 
 TURNS_MAX = 400
-"""Turns of the loop after which an input counts as hanging; a usual one takes ten."""
+"""Event loop turns after which an input counts as hanging; a typical input takes ten."""
 
 LIMITS = HttpLimits(
     value_bytes_max=20_000, line_bytes_max=4000, field_bytes_max=2000, transfer_bytes_max=50_000
@@ -124,7 +124,7 @@ _NOISE = [
 
 @dataclass
 class Input:
-    """A conversation in pieces. ``whole``: it was not damaged, so it must be served."""
+    """A conversation in pieces. If ``whole`` is set, it was not mutated and must be served."""
 
     pieces: list[bytes]
     whole: bool
@@ -135,7 +135,7 @@ def inputs(seed: int, count: int) -> Iterator[Input]:
     rng = random.Random(seed)
     for _ in range(count):
         if rng.random() < 0.1:
-            yield Input(_cut(rng, _plain(rng)), True)
+            yield Input(_cut(rng, _valid_request(rng)), True)
             continue
         data = b"".join(_request(rng) for _ in range(rng.choice((1, 1, 2, 4))))
         for _ in range(rng.choice((0, 1, 1, 2, 5))):
@@ -143,7 +143,7 @@ def inputs(seed: int, count: int) -> Iterator[Input]:
         yield Input(_cut(rng, data), False)
 
 
-def _plain(rng: random.Random) -> bytes:
+def _valid_request(rng: random.Random) -> bytes:
     body = rng.randbytes(rng.randrange(0, 300))
     head = b"%s HTTP/1.1\r\nHost: h\r\n" % rng.choice(
         (b"PUT /v1/kv/b/k", b"GET /v1/status", b"DELETE /v1/kv/b/k")
@@ -154,7 +154,7 @@ def _plain(rng: random.Random) -> bytes:
 
 def _request(rng: random.Random) -> bytes:
     if rng.random() < 0.5:
-        # Right so far: reaches the code behind the parser.
+        # A valid request line, to reach the code behind the parser.
         lines = [
             rng.choice((b"PUT ", b"PUT ", b"DELETE ", b"GET ")) + rng.choice(_TARGETS[:6]) + b" HTTP/1.1"
         ]
@@ -211,7 +211,7 @@ def _cut(rng: random.Random, data: bytes) -> list[bytes]:
 
 
 class FakeTransport(asyncio.Transport):
-    """A socket without a system: keeps what is written, obeys pauses, tells of its end."""
+    """An in-memory transport: records what is written, honours pauses, and reports its close."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__()
@@ -256,11 +256,11 @@ class FakeTransport(asyncio.Transport):
 
 
 class Bench(logging.Handler):
-    """One server, and what went wrong in it.
+    """One server, and the errors that occurred in it.
 
     Attributes:
-        faults: Errors logged, and errors that the event loop was told of.
-        statuses: How often each status was answered.
+        faults: Logged errors, and errors that reached the event loop's exception handler.
+        statuses: The number of responses with each status.
     """
 
     def __init__(self) -> None:
@@ -282,13 +282,15 @@ class Bench(logging.Handler):
         self.faults.append(self.format(record))
 
     async def run(self, seed: int, count: int) -> None:
-        """Throw ``count`` inputs and judge each; the first that misbehaves fails with its seed and number."""
+        """Send and check ``count`` inputs. The first failure is reported with its seed and number."""
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._on_unhandled)
         logging.getLogger().addHandler(self)
         try:
             for number, hostile in enumerate(inputs(seed, count)):
-                await self._throw(loop, hostile, f"seed {seed} input {number}: {hostile.pieces!r:.2000}")
+                await self._send_and_check(
+                    loop, hostile, f"seed {seed} input {number}: {hostile.pieces!r:.2000}"
+                )
                 if number % 64 == 0:
                     self.coordinator.held.clear()
                     self.coordinator.calls.clear()
@@ -296,7 +298,7 @@ class Bench(logging.Handler):
             logging.getLogger().removeHandler(self)
             await self.server.stop(0.1)
 
-    async def _throw(self, loop: asyncio.AbstractEventLoop, hostile: Input, label: str) -> None:
+    async def _send_and_check(self, loop: asyncio.AbstractEventLoop, hostile: Input, label: str) -> None:
         transport = FakeTransport(loop)
         transport.protocol = connection = self.server.connect()
         connection.connection_made(transport)
@@ -307,7 +309,7 @@ class Bench(logging.Handler):
                 await asyncio.sleep(0)
             if transport.closing:
                 break
-            # A body that nobody reads leaves reading paused; a socket would hold the rest back, too.
+            # An unread request body leaves reading paused; a real socket would hold back the rest, too.
             if transport.reading:
                 connection.data_received(piece)
             if len(hostile.pieces) < 10:

@@ -1,7 +1,7 @@
-"""A whole node whose batches and commits are answered when a test says so.
+"""A whole node whose batch and commit completions are delayed until the test releases them.
 
-The node does its work at once. Only the answers wait, so the node looks like one whose replicas are slow, and
-overtake each other.
+The node does its work at once. Only the completion callbacks wait, so the node behaves as if its replicas
+were slow and responded out of order.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ class HeldWorld(World):
     """A node and its clients.
 
     Attributes:
-        holds: Whether answers wait for ``release``.
-        by_run: Whether each run of a batch is answered by itself.
-        held: The answers that wait, the oldest first.
+        holds: Whether completions wait for ``release``.
+        by_run: Whether each run of a batch completes separately.
+        held: The waiting completions, oldest first.
         submitted: The number of operations in each batch.
         commits: The number of transactions that were committed, with or without changes.
     """
@@ -42,7 +42,7 @@ class HeldWorld(World):
         replace_steps(self.node, commit=partial(self._commit, replication.commit))
 
     def release(self, number: int = 0) -> None:
-        """Hand over one answer that is held."""
+        """Deliver one held completion."""
         self.held.pop(number)()
 
     def release_all(self) -> None:
@@ -72,7 +72,7 @@ class HeldWorld(World):
 
 @asynccontextmanager
 async def running_held(config: NodeConfig | None = None, *, seed: int = 1) -> AsyncIterator[HeldWorld]:
-    """A node with its data in memory. The answers that are left are released at the end."""
+    """A node with in-memory storage. Completions that are still held are released on exit."""
     config = replace(config or configuration(), storage=StorageConfig(engine="memory"))
     async with running(config, seed=seed) as plain:
         world = HeldWorld(plain)

@@ -1,4 +1,4 @@
-"""HTTP without sockets, to the nodes of a cluster in virtual time."""
+"""Socketless HTTP clients for the nodes of a cluster that runs in virtual time."""
 
 from __future__ import annotations
 
@@ -50,31 +50,31 @@ class _Client(Client):
         self.writer.data_received(data)
 
 
-def _server(one, name):
-    life = one.lives[name]
-    if life not in _servers:
-        one.connect(name)
-        node, resp = life.node, life.server
-        _servers[life] = HttpServer(
+def _server(cluster, name):
+    instance = cluster.lives[name]
+    if instance not in _servers:
+        cluster.connect(name)
+        node, resp = instance.node, instance.server
+        _servers[instance] = HttpServer(
             node,
             node.config,
             Registry(process=False),
             run=resp.run,
             values=resp.values,
-            clock=life.clock,
+            clock=instance.clock,
             administration=node.administration,
-            backups=backups_of(node, resp, life.files, node.entropy, life.worker),
+            backups=backups_of(node, resp, instance.files, node.entropy, instance.worker),
             logins=resp.logins,
-            quotas=life.quotas,
+            quotas=instance.quotas,
             client_errors=resp.instruments.client_errors,
         )
-    return _servers[life]
+    return _servers[instance]
 
 
 @contextmanager
-def connected(one, name):
+def connected(cluster, name):
     """A client of a node, which disconnects at the end of the block."""
-    reader, connection = asyncio.StreamReader(), _server(one, name).connect()
+    reader, connection = asyncio.StreamReader(), _server(cluster, name).connect()
     connection.connection_made(_Wire(reader))
     try:
         yield _Client(reader, connection)
@@ -82,15 +82,15 @@ def connected(one, name):
         connection.connection_lost(None)
 
 
-async def ask(one, name, method, target, headers=None, body=None):
-    """The answer of a node to one request."""
-    with connected(one, name) as client:
+async def ask(cluster, name, method, target, headers=None, body=None):
+    """A node's response to one request."""
+    with connected(cluster, name) as client:
         return await client.request(method, target, headers, body)
 
 
-async def send(one, name, method, target, document):
-    """The answer to a request with a JSON document."""
-    return await ask(one, name, method, target, JSON, json.dumps(document).encode())
+async def send(cluster, name, method, target, document):
+    """The response to a request with a JSON body."""
+    return await ask(cluster, name, method, target, JSON, json.dumps(document).encode())
 
 
 def fits(document, schema):

@@ -19,7 +19,7 @@ Loop = Callable[[], asyncio.AbstractEventLoop]
 
 @pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 def test_write_read_replace_delete(loop: Loop) -> None:
-    """One key through its life, on one connection, handing each context on."""
+    """The life cycle of one key on one connection, passing each context to the next write."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -48,7 +48,7 @@ def test_write_read_replace_delete(loop: Loop) -> None:
 
 
 def test_write_without_context_makes_a_sibling_and_gives_no_context() -> None:
-    """Its client has not seen the other value, so it gets nothing that would cover it."""
+    """The client has not seen the other value, so it gets no context that would supersede it."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {"Content-Type": "text/a", "X-Sadik-Meta-Who": "ann"}, b"1")
@@ -85,22 +85,22 @@ def test_write_without_context_makes_a_sibling_and_gives_no_context() -> None:
         ("application/jsonl", False),
     ],
 )
-def test_accept_chooses_the_form(accept: str, as_json: bool) -> None:
-    """JSON where it is named; one value has the JSON shape too, so that a program needs one parser."""
+def test_accept_header_selects_the_representation(accept: str, as_json: bool) -> None:
+    """A single value has the JSON shape too, so that a client needs only one parser."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {}, b"1")
-        one = await http.request("GET", "/v1/kv/b/k", {"Accept": accept})
-        assert one.status == 200
-        assert one.headers["vary"] == "Accept"
-        assert (one.headers["content-type"] == "application/json") is as_json
-        assert one.body == b"1" or one.json()["siblings"][0]["value"] == "MQ=="
+        response = await http.request("GET", "/v1/kv/b/k", {"Accept": accept})
+        assert response.status == 200
+        assert response.headers["vary"] == "Accept"
+        assert (response.headers["content-type"] == "application/json") is as_json
+        assert response.body == b"1" or response.json()["siblings"][0]["value"] == "MQ=="
 
     run(test)
 
 
 def test_head_is_get_without_its_body() -> None:
-    """Same status and headers, for a value, for siblings, for nothing."""
+    """Same status and headers, for a value, for siblings and for a missing key."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -118,8 +118,8 @@ def test_head_is_get_without_its_body() -> None:
     run(test)
 
 
-def test_entity_tag_saves_the_body() -> None:
-    """A client that has the value gets 304 until it changes; a tag stands for one form only."""
+def test_matching_etag_gets_304() -> None:
+    """A client that has the value gets 304 until it changes; a tag is valid for one representation only."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {}, b"1")
@@ -138,8 +138,8 @@ def test_entity_tag_saves_the_body() -> None:
     run(test)
 
 
-def test_read_on_condition_of_its_entity_tag() -> None:
-    """Strong comparison, before ``If-None-Match``, and only where the answer would be 200: RFC 9110, 13."""
+def test_read_honours_if_match() -> None:
+    """Strong comparison, before ``If-None-Match``, and only if the status would be 200: RFC 9110, 13."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {}, b"1")
@@ -189,7 +189,7 @@ def test_entity_tag_covers_what_the_body_shows() -> None:
 
 @pytest.mark.parametrize("accept", ["*/*", "application/json"])
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_siblings_are_told_whatever_the_condition(method: str, accept: str) -> None:
+def test_siblings_get_300_despite_a_matching_etag(method: str, accept: str) -> None:
     """304 would hide from a client that it has to resolve them."""
 
     async def test(http: Harness) -> None:
@@ -204,7 +204,7 @@ def test_siblings_are_told_whatever_the_condition(method: str, accept: str) -> N
     run(test)
 
 
-def test_listed_keys_survive_what_clients_do_to_a_path() -> None:
+def test_listed_keys_survive_path_normalisation() -> None:
     """A segment of one or two dots would be resolved away."""
 
     async def test(http: Harness) -> None:
@@ -220,7 +220,7 @@ def test_listed_keys_survive_what_clients_do_to_a_path() -> None:
 
 
 def test_every_byte_may_be_in_a_key_and_a_value() -> None:
-    """Neither aiohttp's URL library nor ours loses or joins any of them."""
+    """Neither aiohttp's URL library nor ours loses or conflates any byte."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -330,7 +330,7 @@ def test_context_of_another_key_is_refused() -> None:
 
 
 def test_a_browser_never_runs_a_stored_value() -> None:
-    """Somebody's stored page must not act with the rights of the node's origin."""
+    """XSS: a page stored by one user must not run with the privileges of the node's origin."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {"Content-Type": "text/html"}, b"<script>")
@@ -355,7 +355,7 @@ def test_damaged_metadata_is_an_error_and_not_a_header() -> None:
 
 
 def test_explain_shows_where_a_key_lives() -> None:
-    """Ids are uint64 and so text; names are ready for a path."""
+    """Ids are uint64 and therefore sent as text; names are escaped for use in a path."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/a%2Fb", {}, b"1")

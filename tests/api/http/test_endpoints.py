@@ -1,4 +1,4 @@
-"""The OpenAPI document follows from the table of endpoints."""
+"""The OpenAPI document is derived from the table of endpoints."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from sadik.features.access.permissions import Level
 PATHS = document(HttpLimits())["paths"]
 
 
-def test_get_and_head_have_an_id_of_their_own() -> None:
-    """Generators make a function of each."""
+def test_get_and_head_have_distinct_operation_ids() -> None:
+    """Client generators create a function for each."""
     operations = PATHS[Route.VALUE.template]
     assert [operations[method]["operationId"] for method in ("get", "head")] == ["readValue", "readValueHead"]
     assert operations["get"]["responses"] == operations["head"]["responses"]
@@ -24,13 +24,13 @@ def test_every_type_can_be_read_changed_and_deleted(route: Route) -> None:
     assert {"get", "head", "post", "delete"} <= set(PATHS[route.template])
 
 
-def test_refusals_are_those_of_permissions_and_quotas() -> None:
-    """A route that needs no permission refuses nobody."""
+def test_403_and_429_are_documented_where_permissions_and_quotas_apply() -> None:
+    """A route that needs no permission never returns 403."""
     for route in Route:
         for method, permission in route.methods.items():
-            found = PATHS[route.template][method.lower()]["responses"]
-            assert ("403" in found) is (permission.level > Level.NONE), (route, method)
-            assert ("429" in found) is (route in DATA_ROUTES), (route, method)
+            responses = PATHS[route.template][method.lower()]["responses"]
+            assert ("403" in responses) is (permission.level > Level.NONE), (route, method)
+            assert ("429" in responses) is (route in DATA_ROUTES), (route, method)
 
 
 def test_no_path_or_method_is_listed_twice() -> None:

@@ -1,4 +1,4 @@
-"""Properties, fast reads, types, key pages and lines of an exact bucket, on whole nodes."""
+"""Properties, fast reads, types, key listings and JSON lines of a strongly consistent bucket over HTTP."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.node.cluster import Cluster, run
 LINES = {"Content-Type": "application/x-ndjson"}
 
 
-def test_bucket_becomes_exact_and_plain_again():
+def test_bucket_is_converted_to_strong_consistency_and_back():
     async def scenario():
         async with Cluster(3) as cluster:
 
@@ -20,20 +20,20 @@ def test_bucket_becomes_exact_and_plain_again():
                 answer = await send(cluster, "n2", method, f"/v1/buckets/{bucket}", properties)
                 return answer.json() if answer.status == 200 else answer.json()["detail"]
 
-            made = await change("locks", consistent=True)
-            assert fits(made, "BucketProperties")
-            assert (made["consistent"], made["slots"]) == (True, True)
+            created = await change("locks", consistent=True)
+            assert fits(created, "BucketProperties")
+            assert (created["consistent"], created["slots"]) == (True, True)
             assert (
                 await ask(cluster, "n3", "PUT", "/v1/kv/locks/k", {"If-None-Match": "*"}, b"")
             ).status == 204
             assert "slots" not in await change("tagged", consistent=True, tags=True)
-            assert await change("locks", consistent=True) == made
-            assert await change("locks", "PUT", ttl_ms=5) == made | {"ttl_ms": 5}
+            assert await change("locks", consistent=True) == created
+            assert await change("locks", "PUT", ttl_ms=5) == created | {"ttl_ms": 5}
             assert "slots" not in await change("locks", slots=False, ttl_ms=None)
             for name, value in (("r", 1), ("w", "local"), ("pr", 2), ("pw", 1), ("updates", "anywhere")):
-                words = f"{name} cannot be combined with consistent"
-                assert words in await change("locks", **{name: value})
-                assert words in await change("new", consistent=True, **{name: value})
+                message = f"{name} cannot be combined with consistent"
+                assert message in await change("locks", **{name: value})
+                assert message in await change("new", consistent=True, **{name: value})
             await ask(cluster, "n1", "PUT", "/v1/kv/full/k", None, b"1")
             for is_strong in (True, False):
                 assert (await change("full", consistent=is_strong)).get("consistent", False) == is_strong
@@ -46,26 +46,26 @@ def test_bucket_becomes_exact_and_plain_again():
     run(scenario())
 
 
-def test_fast_read_says_that_it_may_be_old():
+def test_fast_read_is_marked_as_possibly_stale():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, _, last = replicas_of(cluster, b"k")
-            await ask(cluster, owner, "PUT", "/v1/kv/0/k", None, b"old")
+            leader, _, last = replicas_of(cluster, b"k")
+            await ask(cluster, leader, "PUT", "/v1/kv/0/k", None, b"old")
             await at_rest(cluster)
             await cluster.isolate(last)
-            await ask(cluster, owner, "PUT", "/v1/kv/0/k", None, b"new")
-            for name, target, wanted in (
+            await ask(cluster, leader, "PUT", "/v1/kv/0/k", None, b"new")
+            for name, target, expected in (
                 (last, "0/k?r=1", (200, b"old", "may-be-old")),
-                (owner, "0/k", (200, b"new", "exact")),
-                (owner, "0/k?r=3", (200, b"new", "exact")),
+                (leader, "0/k", (200, b"new", "exact")),
+                (leader, "0/k?r=3", (200, b"new", "exact")),
             ):
                 answer = await ask(cluster, name, "GET", f"/v1/kv/{target}")
-                assert (answer.status, answer.body, answer.headers["x-sadik-read"]) == wanted
+                assert (answer.status, answer.body, answer.headers["x-sadik-read"]) == expected
             assert (await ask(cluster, last, "GET", "/v1/kv/0/k")).status == 503
             for target, headers, status in (("none", None, 404), ("k", {"If-Match": '"x"'}, 412)):
                 answer = await ask(cluster, last, "GET", f"/v1/kv/0/{target}?r=1", headers)
                 assert (answer.status, answer.headers["x-sadik-read"]) == (status, "may-be-old")
-            assert "x-sadik-read" not in (await ask(cluster, owner, "GET", "/v1/kv/plain/k?r=1")).headers
+            assert "x-sadik-read" not in (await ask(cluster, leader, "GET", "/v1/kv/plain/k?r=1")).headers
 
     run(scenario())
 
@@ -83,40 +83,40 @@ def test_types_are_changed_and_read_through_any_node():
     async def scenario():
         async with exact_cluster(4) as cluster:
             for writer in cluster.names:
-                for route, (change, member, wanted) in CHANGES.items():
+                for route, (change, member, expected) in CHANGES.items():
                     target = f"/v1/{route}/0/{route}"
                     assert (
                         await send(cluster, writer, "POST", f"{target}?ttl_ms=90000", change)
                     ).status == 200
                     for reader in cluster.names:
-                        found = (await ask(cluster, reader, "GET", target)).json()
-                        assert (found[member], bool(found["expires_at_ms"])) == (wanted, True)
+                        document = (await ask(cluster, reader, "GET", target)).json()
+                        assert (document[member], bool(document["expires_at_ms"])) == (expected, True)
                     assert (await ask(cluster, writer, "DELETE", target)).status == 204
                     assert (await ask(cluster, "n1", "GET", target)).status == 404
 
     run(scenario())
 
 
-async def exported(one, name, bucket):
-    answer = await ask(one, name, "GET", f"/v1/lines/{bucket}")
+async def exported(cluster, name, bucket):
+    answer = await ask(cluster, name, "GET", f"/v1/lines/{bucket}")
     assert (answer.status, "x-sadik-cursor" in answer.headers) == (200, False), answer
     lines = [json.loads(line) for line in answer.body.splitlines()]
     return {line["key"]: line | {"bucket": ""} for line in lines}, answer.body
 
 
-def test_lines_go_out_of_an_exact_bucket_and_into_one():
+def test_lines_are_exported_from_and_imported_into_a_strong_bucket():
     async def scenario():
         async with exact_cluster(4) as cluster:
             for route, (change, _, _) in CHANGES.items():
                 await send(cluster, "n1", "POST", f"/v1/{route}/0/{route}", change)
             await ask(cluster, "n1", "PUT", "/v1/kv/0/note", {"Content-Type": "text/plain"}, b"hi")
             assert (await call(cluster, "n1", "XADD", "stream", "*", "a", "b")).startswith(b"$")
-            wanted, body = await exported(cluster, "n1", "0")
-            assert wanted.keys() == {*CHANGES, "note", "stream"}
+            expected, body = await exported(cluster, "n1", "0")
+            assert expected.keys() == {*CHANGES, "note", "stream"}
             await send(cluster, "n1", "PATCH", "/v1/buckets/copy", {"consistent": True})
             for name in cluster.names:
                 assert (await ask(cluster, name, "POST", "/v1/lines/copy", LINES, body)).json()["lines"] == 7
-                assert (await exported(cluster, name, "copy"))[0] == wanted
+                assert (await exported(cluster, name, "copy"))[0] == expected
             siblings = b'{"key": "note", "siblings": [{"value": "newest"}, {"value": "older"}]}'
             await ask(cluster, "n2", "POST", "/v1/lines/copy", LINES, siblings)
             assert (await ask(cluster, "n3", "GET", "/v1/kv/copy/note")).body == b"newest"
@@ -124,10 +124,10 @@ def test_lines_go_out_of_an_exact_bucket_and_into_one():
     run(scenario())
 
 
-async def listed(one, name):
+async def listed(cluster, name):
     keys, cursor = [], "0"
     while cursor:
-        page = (await ask(one, name, "GET", f"/v1/kv/0?count=7&details=1&cursor={cursor}")).json()
+        page = (await ask(cluster, name, "GET", f"/v1/kv/0?count=7&details=1&cursor={cursor}")).json()
         keys, cursor = keys + page["keys"], page["cursor"]
     return sorted(keys)
 
@@ -140,7 +140,7 @@ def test_pages_have_each_key_once_even_if_a_follower_is_asked():
             for name in cluster.names:
                 assert await listed(cluster, name) == keys
             bucket = bucket_at(cluster, "n1")
-            foreign = [number for number, wanted in enumerate(bucket.assigned) if "n1" not in wanted]
+            foreign = [number for number, replicas in enumerate(bucket.assigned) if "n1" not in replicas]
             assert foreign
             for partition in foreign:
                 bucket.route_via(partition, bucket.assigned[partition][-1])
@@ -149,18 +149,22 @@ def test_pages_have_each_key_once_even_if_a_follower_is_asked():
     run(scenario())
 
 
-def test_owner_that_is_cut_off_shows_nothing():
-    """One node owns the only partition, and has not noticed the cut yet."""
+def test_partitioned_leader_refuses_all_reads():
+    """One node leads the only partition, and has not yet noticed that it is cut off."""
 
     async def scenario():
         async with exact_cluster(3, partitions=1) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            await call(cluster, owner, "SET", "k", "1")
-            await call(cluster, owner, "SADD", "s", "a")
-            cluster.cut(owner)
+            leader = replicas_of(cluster, b"k")[0]
+            await call(cluster, leader, "SET", "k", "1")
+            await call(cluster, leader, "SADD", "s", "a")
+            cluster.cut(leader)
             targets = ("kv/0/k", "kv/0/none", "kv/0/s", "kv/0", "lines/0", "counters/0/k", "sets/0/s")
-            answers = await asyncio.gather(*(ask(cluster, owner, "GET", f"/v1/{it}") for it in targets))
-            assert [(it.status, it.json().get("outcome")) for it in answers] == [(503, "refused")] * 7
+            answers = await asyncio.gather(
+                *(ask(cluster, leader, "GET", f"/v1/{target}") for target in targets)
+            )
+            assert [(answer.status, answer.json().get("outcome")) for answer in answers] == [
+                (503, "refused")
+            ] * 7
 
     run(scenario())
 
@@ -168,17 +172,17 @@ def test_owner_that_is_cut_off_shows_nothing():
 def test_export_waits_for_a_majority_after_the_listing():
     async def scenario():
         async with exact_cluster(3, partitions=1) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            await call(cluster, owner, "SET", "k", "1")
-            coordinator = cluster.node(owner)
+            leader = replicas_of(cluster, b"k")[0]
+            await call(cluster, leader, "SET", "k", "1")
+            coordinator = cluster.node(leader)
             scan = coordinator.listing.page
 
             async def scan_and_cut(*arguments, **options):
                 page = await scan(*arguments, **options)
-                cluster.cut(owner)
+                cluster.cut(leader)
                 return page
 
             coordinator.listing.page = scan_and_cut
-            assert (await ask(cluster, owner, "GET", "/v1/lines/0")).status == 503
+            assert (await ask(cluster, leader, "GET", "/v1/lines/0")).status == 503
 
     run(scenario())

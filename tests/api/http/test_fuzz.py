@@ -1,4 +1,4 @@
-"""Hostile input never crashes, hangs or fattens the server; what is not damaged is served."""
+"""Malformed input never causes a crash, a hang or a memory leak; valid input is served."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ COUNT = 1500
 
 
 def test_hostile_input_is_answered_or_dropped() -> None:
-    """Every status that can be had is had, so the generator reaches behind the parser."""
+    """Every reachable status occurs, which shows that the generator gets past the parser."""
     bench = Bench()
     asyncio.run(bench.run(seed=10, count=COUNT))
     assert sum(bench.statuses.values()) == COUNT
     assert {0, 200, 204, 400, 404, 405, 413, 414, 415, 417, 431, 505} <= set(bench.statuses)
 
 
-def test_inputs_follow_from_the_seed() -> None:
-    """A failure can be run again."""
+def test_inputs_are_determined_by_the_seed() -> None:
+    """So that a failure can be reproduced."""
     assert list(inputs(3, 50)) == list(inputs(3, 50))
     assert list(inputs(3, 50)) != list(inputs(4, 50))
 

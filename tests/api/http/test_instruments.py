@@ -1,4 +1,4 @@
-"""Metrics of the HTTP server, and the route that shows all."""
+"""Metrics of the HTTP server, and the ``/metrics`` route."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def test_requests_are_counted_by_route_method_and_class() -> None:
     run(test)
 
 
-def test_there_is_room_for_every_request_that_clients_can_think_of() -> None:
-    """Each route, or none, with each method, or another one, and each class of final answers."""
+def test_all_label_combinations_fit_the_cardinality_limit() -> None:
+    """Every route or none, times every method or "other", times every class of final status."""
     assert (len(Route) + 1) * (len(_METHODS) + 1) * (len(_CLASSES) - 1) <= CHILDREN_MAX
 
 

@@ -1,4 +1,4 @@
-"""The OpenAPI document is true: every answer is documented, and everything documented is answered."""
+"""The OpenAPI document is accurate: every response is documented, and every documented response occurs."""
 
 from __future__ import annotations
 
@@ -37,11 +37,12 @@ BEARER = {"Authorization": "Bearer " + SECRET.decode()}
 
 @dataclass(frozen=True)
 class Case:
-    """One request, what the coordinator does, and the status that must come.
+    """One request, the coordinator's behaviour, and the expected status.
 
     Attributes:
         announced: Sent as ``Content-Length`` without any body.
-        lone: The server knows nothing of a cluster.
+        standalone: The server has no cluster services.
+        may: Whether the user has the permission that the route needs.
     """
 
     route: Route
@@ -57,7 +58,7 @@ class Case:
     key: str = "one"
     file: str = "main.js"
     authorized: bool = True
-    lone: bool = False
+    standalone: bool = False
     may: bool = True
 
 
@@ -72,7 +73,7 @@ ORDERS = {
     Route.LEAVE: b"{}",
     Route.LINKS: b'{"cut": []}',
 }
-"""A good body for each."""
+"""A valid body for each operator route."""
 TYPED = {
     Route.COUNTER: b"{}",
     Route.SET: b'{"add": ["a"]}',
@@ -80,7 +81,7 @@ TYPED = {
     Route.SORTED_SET: b'{"add": {"a": 1}}',
     Route.LIST: b'{"push_left": ["a"]}',
 }
-"""The same for keys whose values have a type."""
+"""A valid body for each route of a data type."""
 BACKUPS = (Route.CHECKPOINTS, Route.RESTORE, Route.RESTORE_CONFIG, Route.LINES)
 CLUSTER = (
     Route.OVERVIEW,
@@ -97,30 +98,30 @@ CLUSTER = (
 
 def cases() -> list[Case]:
     """At least one case for each status of each operation."""
-    found: list[Case] = []
+    result: list[Case] = []
     for route in set(Route) - {*BACKUPS, Route.TRACE}:
         for method in [name for name in ("GET", "HEAD") if name in route.methods]:
             if route is not Route.VALUE:
-                found.append(Case(route, method, 200))
+                result.append(Case(route, method, 200))
             if route not in (Route.HEALTH, Route.READY, Route.DASHBOARD):
-                found.append(Case(route, method, 401, authorized=False))
+                result.append(Case(route, method, 401, authorized=False))
             if route in CLUSTER:
-                found.append(Case(route, method, 503, fault=Unavailable("nobody answers")))
-                found.append(Case(route, method, 404, lone=True))
-        found.append(Case(route, "TRACE", 405))
+                result.append(Case(route, method, 503, fault=Unavailable("nobody answers")))
+                result.append(Case(route, method, 404, standalone=True))
+        result.append(Case(route, "TRACE", 405))
     for method in ("GET", "HEAD"):
         for key, status in (("one", 200), ("two", 300), ("none", 404)):
             for accept in ("*/*", "application/json"):
-                found.append(Case(Route.VALUE, method, status, key=key, headers={"Accept": accept}))
-        found.append(Case(Route.VALUE, method, 200, "explain=1"))
-        found.append(Case(Route.VALUE, method, 304, headers={"If-None-Match": "*"}))
-        found.append(Case(Route.VALUE, method, 412, headers={"If-Match": '"x"'}))
-        found.append(Case(Route.VALUE, method, 409, fault=WrongType()))
+                result.append(Case(Route.VALUE, method, status, key=key, headers={"Accept": accept}))
+        result.append(Case(Route.VALUE, method, 200, "explain=1"))
+        result.append(Case(Route.VALUE, method, 304, headers={"If-None-Match": "*"}))
+        result.append(Case(Route.VALUE, method, 412, headers={"If-Match": '"x"'}))
+        result.append(Case(Route.VALUE, method, 409, fault=WrongType()))
         write = "PUT" if method == "GET" else "DELETE"
-        found.append(Case(Route.VALUE, write, 412, fault=ConditionFailed("the value has changed")))
-        found.append(Case(Route.DASHBOARD, method, 304, headers={"If-None-Match": "*"}))
-        found.append(Case(Route.DASHBOARD, method, 412, headers={"If-Match": '"x"'}))
-        found.append(Case(Route.DASHBOARD, method, 404, file="main.py"))
+        result.append(Case(Route.VALUE, write, 412, fault=ConditionFailed("the value has changed")))
+        result.append(Case(Route.DASHBOARD, method, 304, headers={"If-None-Match": "*"}))
+        result.append(Case(Route.DASHBOARD, method, 412, headers={"If-Match": '"x"'}))
+        result.append(Case(Route.DASHBOARD, method, 404, file="main.py"))
         for route in set(Route) - {*BACKUPS, Route.TRACE}:
             if method not in route.methods:
                 continue
@@ -134,11 +135,11 @@ def cases() -> list[Case]:
                 *CLUSTER,
                 *TYPED,
             ):
-                found.append(Case(route, method, 500, fault=CorruptRecord("crc")))
+                result.append(Case(route, method, 500, fault=CorruptRecord("crc")))
             if route not in (Route.HEALTH, Route.READY, Route.METRICS):
-                found.append(Case(route, method, 400, "nonsense=1"))
+                result.append(Case(route, method, 400, "nonsense=1"))
             if route in (Route.VALUE, Route.KEYS, Route.BUCKETS, Route.BUCKET, Route.READY, *TYPED):
-                found.append(Case(route, method, 503, ready=False))
+                result.append(Case(route, method, 503, ready=False))
     errors: list[tuple[int, Exception]] = [
         (400, InvalidRequest("w=3 exceeds the replicas")),
         (422, LimitReached("siblings")),
@@ -154,24 +155,24 @@ def cases() -> list[Case]:
         *((route, "POST", body) for route, body in TYPED.items()),
         *((route, "DELETE", None) for route in TYPED),
     ):
-        good = 204 if method == "DELETE" or route is Route.VALUE else 200
+        success = 204 if method == "DELETE" or route is Route.VALUE else 200
         headers = JSON if method == "POST" else {}
-        found.append(Case(route, method, good, headers=headers, body=body))
-        found.append(Case(route, method, 401, headers=headers, body=body, authorized=False))
-        found += [
+        result.append(Case(route, method, success, headers=headers, body=body))
+        result.append(Case(route, method, 401, headers=headers, body=body, authorized=False))
+        result += [
             Case(route, method, status, headers=headers, body=body, fault=fault) for status, fault in errors
         ]
         if route in TYPED:
-            found.append(Case(route, method, 409, headers=headers, body=body, key="other"))
+            result.append(Case(route, method, 409, headers=headers, body=body, key="other"))
         if route is Route.VALUE:
-            found.append(Case(route, method, 409, body=body, fault=WrongType()))
+            result.append(Case(route, method, 409, body=body, fault=WrongType()))
         if method in ("PUT", "PATCH"):
-            found.append(Case(route, method, 413, body=b"x" * 1001))
-            found.append(Case(route, method, 408, announced=5))
-            found.append(Case(route, method, 415, body=body, headers={"Content-Encoding": "gzip"}))
-            found.append(Case(route, method, 417, body=body, headers={"Expect": "a miracle"}))
-            found.append(Case(route, method, 501, headers={"Transfer-Encoding": "gzip, chunked"}))
-    found += [
+            result.append(Case(route, method, 413, body=b"x" * 1001))
+            result.append(Case(route, method, 408, announced=5))
+            result.append(Case(route, method, 415, body=body, headers={"Content-Encoding": "gzip"}))
+            result.append(Case(route, method, 417, body=body, headers={"Expect": "a miracle"}))
+            result.append(Case(route, method, 501, headers={"Transfer-Encoding": "gzip, chunked"}))
+    result += [
         Case(Route.CONVERSION, "DELETE", 204, bucket="converted"),
         Case(Route.CONVERSION, "DELETE", 401, authorized=False),
         Case(Route.CONVERSION, "DELETE", 404),
@@ -181,50 +182,59 @@ def cases() -> list[Case]:
         Case(Route.BUCKET, "DELETE", 404, bucket="none"),
         *(Case(Route.BUCKET, "DELETE", status, fault=fault) for status, fault in errors if status != 422),
     ]
-    return found + bad_bodies(TYPED) + typed_reads() + orders() + backups() + traces() + users() + limited()
+    return (
+        result
+        + bad_bodies(TYPED)
+        + typed_reads()
+        + orders()
+        + backups()
+        + traces()
+        + users()
+        + rate_limited()
+    )
 
 
-def limited() -> list[Case]:
-    """Requests beyond a limit."""
+def rate_limited() -> list[Case]:
+    """Requests that exceed a rate limit."""
     fault = TooManyRequests("bucket 'b' may make 5 requests per second", retry_after_ms=1200)
     lines = Case(Route.LINES, "GET", 429, fault=fault)
     posted = replace(lines, method="POST", headers={"Content-Type": "application/x-ndjson"}, body=b"{}")
-    found = [lines, replace(lines, method="HEAD"), replace(lines, method="DELETE", query="upload=u"), posted]
+    result = [lines, replace(lines, method="HEAD"), replace(lines, method="DELETE", query="upload=u"), posted]
     for route in set(DATA_ROUTES) - {Route.LINES}:
         for method in route.methods:
             headers, body = (JSON, TYPED.get(route)) if method == "POST" else ({}, None)
             body = b"v" if method == "PUT" else body
-            found.append(Case(route, method, 429, headers=headers, body=body, fault=fault))
-    return found
+            result.append(Case(route, method, 429, headers=headers, body=body, fault=fault))
+    return result
 
 
 def typed_reads() -> list[Case]:
     """Reads of keys that have a type."""
-    found = []
+    result = []
     for route in TYPED:
         for method in ("GET", "HEAD"):
-            found += [Case(route, method, 404, key="none"), Case(route, method, 409, key="other")]
+            result += [Case(route, method, 404, key="none"), Case(route, method, 409, key="other")]
             if route is not Route.COUNTER:
-                found.append(Case(route, method, 406, key="bytes"))
-    return found
+                result.append(Case(route, method, 406, key="bytes"))
+    return result
 
 
 def bad_bodies(bodies: Mapping[Route, bytes]) -> list[Case]:
-    """Posts that no route takes."""
-    found = []
+    """POST requests that every route rejects."""
+    result = []
     for route, body in bodies.items():
-        found += [
+        result += [
             Case(route, "POST", 408, headers=JSON, announced=5),
             Case(route, "POST", 413, headers=JSON, body=b" " * 1001),
             Case(route, "POST", 415, body=body),
             Case(route, "POST", 417, headers={**JSON, "Expect": "a miracle"}, body=body),
             Case(route, "POST", 501, headers={**JSON, "Transfer-Encoding": "gzip, chunked"}),
         ]
-    return found
+    return result
 
 
 def users() -> list[Case]:
-    """Orders for users, and everything that one without rights may not do."""
+    """User management requests, and every request that a user without permissions is denied."""
     body = b'{"action": "add", "name": "new"}'
     faults = [LimitReached("users"), CorruptRecord("crc"), Unavailable("nobody answers"), StorageFull("full")]
     return [
@@ -240,39 +250,39 @@ def users() -> list[Case]:
         *(
             Case(route, method, 403, may=False)
             for route in Route
-            for method, right in route.methods.items()
-            if right.level
+            for method, permission in route.methods.items()
+            if permission.level
         ),
     ]
 
 
 def orders() -> list[Case]:
     """Requests for the operator routes."""
-    found = [
+    result = [
         Case(Route.STAGE, "DELETE", 200),
         Case(Route.STAGE, "DELETE", 400, "nonsense=1"),
         Case(Route.STAGE, "DELETE", 401, authorized=False),
-        Case(Route.STAGE, "DELETE", 404, lone=True),
+        Case(Route.STAGE, "DELETE", 404, standalone=True),
         Case(Route.STAGE, "DELETE", 409, fault=InvalidRequest("reads go to the new replicas already")),
         Case(Route.STAGE, "DELETE", 500, fault=CorruptRecord("crc")),
         Case(Route.STAGE, "DELETE", 503, fault=Unavailable("nobody answers")),
     ]
     for route, body in ORDERS.items():
-        found += [
+        result += [
             Case(route, "POST", 200, headers=JSON, body=body),
             Case(route, "POST", 400, headers=JSON, body=b'{"nonsense": 1}'),
             Case(route, "POST", 401, headers=JSON, body=body, authorized=False),
-            Case(route, "POST", 404, headers=JSON, body=body, lone=True),
+            Case(route, "POST", 404, headers=JSON, body=body, standalone=True),
             Case(route, "POST", 500, headers=JSON, body=body, fault=CorruptRecord("crc")),
             Case(route, "POST", 503, headers=JSON, body=body, fault=Unavailable("nobody answers")),
         ]
         if route in (Route.COMMIT, Route.LEAVE, Route.LINKS, Route.REMOVE):
-            found.append(Case(route, "POST", 409, headers=JSON, body=body, fault=InvalidRequest("not now")))
-    return found + bad_bodies(ORDERS)
+            result.append(Case(route, "POST", 409, headers=JSON, body=body, fault=InvalidRequest("not now")))
+    return result + bad_bodies(ORDERS)
 
 
 def backups() -> list[Case]:
-    """Requests for the routes of backups."""
+    """Requests for the backup routes."""
     piece, bytes_ = "checkpoint=c&file=f&offset=0", {"Content-Type": "application/octet-stream"}
     good = [
         Case(Route.CHECKPOINTS, "GET", 200, piece),
@@ -286,17 +296,17 @@ def backups() -> list[Case]:
         Case(Route.LINES, "POST", 200, headers={"Content-Type": "application/x-ndjson"}, body=b"{}"),
     ]
     good.insert(0, Case(Route.LINES, "DELETE", 204, "upload=u"))
-    found = [*good, *(Case(route, "PATCH", 405) for route in BACKUPS)]
+    result = [*good, *(Case(route, "PATCH", 405) for route in BACKUPS)]
     for one in good:
-        found += [
+        result += [
             replace(one, status=400, query="nonsense=1"),
             replace(one, status=401, authorized=False),
-            replace(one, status=404, lone=True),
+            replace(one, status=404, standalone=True),
             replace(one, status=500, fault=CorruptRecord("crc")),
             replace(one, status=503, fault=Unavailable("too few replicas")),
         ]
         if one.method == "POST":
-            found += [
+            result += [
                 replace(one, status=408, body=None, announced=5),
                 replace(one, status=413, body=None, announced=1 << 40),
                 replace(one, status=415, headers={}),
@@ -305,31 +315,31 @@ def backups() -> list[Case]:
                     one, status=501, body=None, headers={**one.headers, "Transfer-Encoding": "gzip, chunked"}
                 ),
             ]
-    found += [replace(one, status=507, fault=StorageFull("full")) for one in good[-2:]]
+    result += [replace(one, status=507, fault=StorageFull("full")) for one in good[-2:]]
     faults = ((409, WrongType()), (422, LimitReached("a value")))
-    return [*found, *(replace(good[-1], status=status, fault=fault) for status, fault in faults)]
+    return [*result, *(replace(good[-1], status=status, fault=fault) for status, fault in faults)]
 
 
 def traces() -> list[Case]:
-    """Requests for the route of traces, in an order in which each finds the trace that it needs."""
+    """Requests for the trace route, ordered so that each finds the trace that it needs."""
     order, named = b'{"salt": "%s"}' % (b"0" * 32), f"trace={SeededEntropy(1).random_bytes(8).hex()}"
     good = [
         Case(Route.TRACE, "POST", 200, headers=JSON, body=order),
         *(Case(Route.TRACE, method, 200, f"{named}&offset=0") for method in ("GET", "HEAD")),
         Case(Route.TRACE, "DELETE", 204, named),
     ]
-    found = [good[0], replace(good[0], status=409), *good[1:], Case(Route.TRACE, "PATCH", 405)]
+    result = [good[0], replace(good[0], status=409), *good[1:], Case(Route.TRACE, "PATCH", 405)]
     for one in good:
-        found += [
+        result += [
             replace(one, status=400, query="nonsense=1"),
             replace(one, status=401, authorized=False),
-            replace(one, status=404, lone=True),
+            replace(one, status=404, standalone=True),
         ]
-    return found + bad_bodies({Route.TRACE: order})
+    return result + bad_bodies({Route.TRACE: order})
 
 
-def documented(case: Case, answer: Answer) -> None:
-    """Fail unless the document describes this answer."""
+def assert_documented(case: Case, answer: Answer) -> None:
+    """Fail unless the document describes this response."""
     path = DOCUMENT["paths"][case.route.template]
     if case.status == 405:
         assert case.method.lower() not in path
@@ -352,15 +362,15 @@ def documented(case: Case, answer: Answer) -> None:
         assert CHECK.fits(answer.json(), content[kind]["schema"])
 
 
-def test_every_answer_is_documented_and_everything_documented_is_answered() -> None:
-    """Walks all cases over a socket, then compares what was seen with what is written."""
+def test_documented_and_actual_responses_are_the_same() -> None:
+    """Sends all cases over a socket, then compares the observed responses with the documented ones."""
     seen: set[tuple[str, str, str]] = set()
 
     async def test(http: Harness) -> None:
         for key in ("one", "two", "two"):
             await http.request("PUT", f"/v1/kv/b/{key}", {**BEARER, "X-Sadik-Meta-a": "1"}, b"v")
-        kept = dict(http.coordinator.held)
-        weak, token = http.logins.generate_token()
+        initial_records = dict(http.coordinator.held)
+        unprivileged, token = http.logins.generate_token()
         http.logins.users.put(Account("weak", 0, token=token))
         store = http.logins.store
 
@@ -372,38 +382,38 @@ def test_every_answer_is_documented_and_everything_documented_is_answered() -> N
         http.logins.store = faulty
         tracer = Tracer("n1", "default", SystemClock(), SeededEntropy(1))
         for case in cases():
-            http.coordinator.held = dict(kept)
+            http.coordinator.held = dict(initial_records)
             http.coordinator.fault = http.cluster.fault = http.commands.fault = case.fault
             http.cluster.version = 1
             http.coordinator.is_ready = case.ready
             http.server.application._was_ready = False
-            http.server.application.services.administration = None if case.lone else http.cluster
-            http.server.application.services.backups = None if case.lone else http.backups
-            http.server.application.services.tracer = None if case.lone else tracer
+            http.server.application.services.administration = None if case.standalone else http.cluster
+            http.server.application.services.backups = None if case.standalone else http.backups
+            http.server.application.services.tracer = None if case.standalone else tracer
             target = case.route.template.replace("{bucket}", case.bucket).replace("{key}", case.key)
             target = target.replace("{file}", case.file)
             headers = {**case.headers, **(BEARER if case.authorized else {})}
             if not case.may:
-                headers["Authorization"] = f"Bearer {weak}"
+                headers["Authorization"] = f"Bearer {unprivileged}"
             if case.announced is not None:
                 headers["Content-Length"] = str(case.announced)
             answer = await http.request(case.method, f"{target}?{case.query}", headers, case.body)
             assert answer.status == case.status, case
-            documented(case, answer)
+            assert_documented(case, answer)
             if case.status != 405:
                 seen.add((case.route.template, case.method.lower(), str(case.status)))
             else:
                 seen.update((case.route.template, method.lower(), "405") for method in case.route.methods)
 
     run(test, limits=LIMITS, secret=SECRET)
-    written = {
+    documented = {
         (path, method, status)
         for path, item in DOCUMENT["paths"].items()
         for method, operation in item.items()
         if method != "parameters"
         for status in operation["responses"]
     }
-    # These need a bug of ours to come: they are in the document for clients, and cannot be had from outside.
+    # Only a bug in Sadik causes these. They are documented for clients, but no request can provoke them.
     unreachable = {
         (route.template, method, "500")
         for route in (
@@ -412,7 +422,7 @@ def test_every_answer_is_documented_and_everything_documented_is_answered() -> N
         for method in ("get", "head")
     }
     unreachable |= {(Route.TRACE.template, method.lower(), "500") for method in Route.TRACE.methods}
-    assert seen == written - unreachable
+    assert seen == documented - unreachable
 
 
 def test_served_document_is_this_one() -> None:
@@ -427,7 +437,7 @@ def test_served_document_is_this_one() -> None:
 
 
 def test_document_is_well_formed() -> None:
-    """All references lead somewhere, path parameters are declared, operations have distinct names."""
+    """All references resolve, path parameters are declared, and operation ids are unique."""
     for reference in CHECK.references():
         assert CHECK.resolve({"$ref": reference})
     names = []
@@ -466,12 +476,12 @@ def test_document_is_well_formed() -> None:
         (3, {"anyOf": [{"type": "string"}, {"enum": [4]}]}, False),
     ],
 )
-def test_the_checker_can_say_no(value: object, schema: Json, fits: bool) -> None:
-    """A judge that takes everything would prove nothing."""
+def test_checker_rejects_values_that_violate_the_schema(value: object, schema: Json, fits: bool) -> None:
+    """A checker that accepts everything would prove nothing."""
     assert CHECK.fits(value, schema) is fits
 
 
-def test_the_checker_refuses_what_it_does_not_know() -> None:
+def test_checker_fails_on_unknown_keywords() -> None:
     """So that a new keyword in the document is noticed."""
     with pytest.raises(AssertionError):
         CHECK.fits(1, {"multipleOf": 2})

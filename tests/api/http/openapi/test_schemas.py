@@ -1,4 +1,4 @@
-"""Schemas say what their types and docstrings say."""
+"""Schemas are generated from types and their docstrings."""
 
 from __future__ import annotations
 
@@ -58,17 +58,17 @@ def test_docstrings_describe_types_and_members() -> None:
     }
 
 
-def test_bucket_properties_are_those_that_the_server_takes() -> None:
-    """The server refuses others, so a client made from the document would fail."""
-    taken, documented = (
+def test_documented_bucket_properties_are_those_that_the_server_accepts() -> None:
+    """The server rejects others, so a client generated from the document would fail."""
+    accepted, documented = (
         {field.name: field.required for field in msgspec.structs.fields(kind)}
         for kind in (properties._Properties, BucketProperties)
     )
-    assert documented == taken
+    assert documented == accepted
 
 
 def test_documents_of_a_real_node_are_as_described() -> None:
-    """Routes hand on the node's documents as they are."""
+    """Routes return the node's documents unchanged."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as nodes:

@@ -40,7 +40,7 @@ def test_metadata_round_trip(content_type: str, given_fields: dict[str, str]) ->
 
 
 def test_metadata_bytes_are_pinned() -> None:
-    """These bytes are on disks; they may never mean something else."""
+    """These bytes are stored on disk, so their meaning must never change."""
     encoded = bodies.encode_metadata("text/plain; charset=utf-8", [("Owner", "ann"), ("b", "")])
     assert encoded == b"\x92\xb9text/plain; charset=utf-8\x82\xa1b\xa0\xa5owner\xa3ann"
 
@@ -76,16 +76,16 @@ def test_defaults_take_no_bytes() -> None:
         ("text/plain", [("a", "1"), ("A", "2")]),
     ],
 )
-def test_what_could_not_be_sent_back_is_refused(
+def test_metadata_that_is_no_valid_header_is_refused(
     content_type: str, given_fields: list[tuple[str, str]]
 ) -> None:
-    """Stored line ends would be headers of somebody else's answer."""
+    """Stored line breaks would inject headers into another client's response."""
     with pytest.raises(InvalidRequest):
         bodies.encode_metadata(content_type, given_fields)
 
 
 def test_metadata_has_a_size_limit() -> None:
-    """The last byte that fits is taken, the next refused."""
+    """Metadata of exactly the limit is accepted; one more byte is refused."""
     fits = METADATA_BYTES_MAX - len(bodies.encode_metadata("text/plain", [("a", "x" * 4096)])) + 4096
     assert len(bodies.encode_metadata("text/plain", [("a", "x" * fits)])) == METADATA_BYTES_MAX
     with pytest.raises(LimitReached):
@@ -112,14 +112,14 @@ def test_damaged_metadata_is_reported_not_sent(stored: bytes) -> None:
 
 @given(st.binary(max_size=60))
 def test_any_stored_bytes_are_metadata_or_corrupt(stored: bytes) -> None:
-    """Damage never shows as another exception."""
+    """Corrupt bytes raise no other exception."""
     with contextlib.suppress(CorruptRecord):
         bodies.decode_metadata(stored)
 
 
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.binary(max_size=80), fields), min_size=2, max_size=5))
-def test_multipart_gives_back_every_sibling(siblings: list[tuple[bytes, dict[str, str]]]) -> None:
+def test_multipart_round_trips_every_sibling(siblings: list[tuple[bytes, dict[str, str]]]) -> None:
     """An independent parser finds each value, in order, with its own headers."""
     values = [
         value(
@@ -147,7 +147,7 @@ def test_multipart_gives_back_every_sibling(siblings: list[tuple[bytes, dict[str
 
 
 def test_boundary_avoids_values_that_contain_it() -> None:
-    """A value made of another answer's text does not end its part early."""
+    """A value that contains another response's boundary must not end its part early."""
     first = bodies.siblings_multipart([value(b""), value(b"", ms=2)])[1]
     quoted = [value(b"--" + first.encode() + b"--"), value(b"", ms=2)]
     body, boundary = bodies.siblings_multipart(quoted)
@@ -179,10 +179,10 @@ def test_json_shape() -> None:
     }
 
 
-def test_entity_tags_name_dots_and_form() -> None:
-    """Another event, another order or another form is another tag; the same is the same."""
-    one, two = value(b"a", ms=1), value(b"a", ms=2)
-    sets = [[one], [two], [one, two], [two, one], [one._replace(actor=8)]]
+def test_entity_tag_depends_on_dots_and_representation() -> None:
+    """A different dot, sibling order or representation changes the tag; the payload does not."""
+    first, second = value(b"a", ms=1), value(b"a", ms=2)
+    sets = [[first], [second], [first, second], [second, first], [first._replace(actor=8)]]
     tags = [bodies.entity_tag(values, form) for values in sets for form in ("one", "json")]
     assert len(set(tags)) == len(tags)
-    assert bodies.entity_tag([one], "one") == bodies.entity_tag([one._replace(payload=b"")], "one")
+    assert bodies.entity_tag([first], "one") == bodies.entity_tag([first._replace(payload=b"")], "one")

@@ -1,4 +1,4 @@
-"""One connection: heads in time and within bounds, pipelines in order, and answers to what is not HTTP."""
+"""One HTTP connection: timeouts and size limits of request heads, pipelining, and input that is not HTTP."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.api.http_harness import HOST_HEADER, QUICK_LIMITS, Harness, problem, 
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ],
 )
-def test_what_is_not_http_gets_a_problem_and_is_closed(data: bytes) -> None:
+def test_non_http_input_gets_a_problem_document_and_a_close(data: bytes) -> None:
     """Redis clients, TLS and HTTP/2 find this port too."""
 
     async def test(http: Harness) -> None:
@@ -38,7 +38,7 @@ def test_what_is_not_http_gets_a_problem_and_is_closed(data: bytes) -> None:
 
 @pytest.mark.parametrize("line", [b"GET /v1/status", b"GET /v1/status HTTP/2.0"])
 def test_other_versions_are_refused(line: bytes) -> None:
-    """The parser takes HTTP/0.9, where a request smuggled through another protocol is easily made."""
+    """The parser accepts HTTP/0.9, which makes cross-protocol request smuggling easy."""
 
     async def test(http: Harness) -> None:
         headers = b"\r\nHost: a" if b"HTTP" in line else b""
@@ -50,8 +50,8 @@ def test_other_versions_are_refused(line: bytes) -> None:
     run(test)
 
 
-def test_heads_are_limited_by_line_field_and_sum() -> None:
-    """414 for the line, 431 for a field, for many, and for all of them together."""
+def test_request_line_fields_and_whole_head_have_size_limits() -> None:
+    """414 for the request line; 431 for a long field, too many fields, or too large a total."""
 
     async def test(http: Harness) -> None:
         _, answer = await send_raw(http, b"GET /" + b"a" * 300_000 + b" HTTP/1.1\r\n" + HOST_HEADER + b"\r\n")
@@ -74,7 +74,7 @@ def test_heads_are_limited_by_line_field_and_sum() -> None:
 
 @pytest.mark.parametrize("turns", range(6))
 def test_a_body_right_behind_a_long_head_is_not_counted_as_head(turns: int) -> None:
-    """Between the parser and the handler lie some turns of the loop, in which more of the body may come."""
+    """Several event loop turns pass between parser and handler, and more of the body may arrive in them."""
 
     async def test(http: Harness) -> None:
         transport = FakeTransport(asyncio.get_running_loop())
@@ -100,7 +100,7 @@ def test_a_body_right_behind_a_long_head_is_not_counted_as_head(turns: int) -> N
 
 
 def test_a_slow_head_is_closed_and_a_fast_client_is_not() -> None:
-    """A client that trickles its head would hold a connection for ever; others go on meanwhile."""
+    """A client that trickles its head (Slowloris) would hold a connection forever."""
 
     async def test(http: Harness) -> None:
         slow, fast = await http.connect(), await http.connect()
@@ -125,7 +125,7 @@ def test_a_slow_head_is_closed_and_a_fast_client_is_not() -> None:
 
 
 def test_an_idle_connection_is_closed() -> None:
-    """Also one that never asked anything."""
+    """Even one that never sent a request."""
 
     async def test(http: Harness) -> None:
         silent, used = await http.connect(), await http.connect()
@@ -136,8 +136,8 @@ def test_an_idle_connection_is_closed() -> None:
     run(test, HttpLimits(idle_timeout_s=0.2))
 
 
-def test_connections_are_limited_with_an_answer() -> None:
-    """One more is told why, and may come when another has gone."""
+def test_connection_beyond_the_limit_gets_503() -> None:
+    """The extra client is told why, and can connect once another has disconnected."""
 
     async def test(http: Harness) -> None:
         clients = [await http.connect() for _ in range(3)]
@@ -157,7 +157,7 @@ def test_connections_are_limited_with_an_answer() -> None:
 
 
 def test_pipelined_requests_are_answered_in_order() -> None:
-    """Also when the first is slow."""
+    """Even when the first is slow."""
 
     async def test(http: Harness) -> None:
         http.coordinator.gate = asyncio.Event()
@@ -177,8 +177,8 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     run(test)
 
 
-def test_fields_that_bound_pipelines_are_still_those_of_aiohttp() -> None:
-    """They are private there: set under a name that has gone, they would bound nothing, without a word."""
+def test_aiohttp_still_has_the_private_fields_that_limit_pipelining() -> None:
+    """If aiohttp renamed them, setting the old names would silently limit nothing."""
     assert {"_max_msg_queue_size", "_msg_queue_resume_size", "_messages"} <= {*web.RequestHandler.__slots__}
 
 
@@ -200,7 +200,7 @@ def test_pipelined_heads_are_not_read_without_bound() -> None:
 
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(push(), 0.5)
-        # Sockets take some megabytes on their own; nineteen more must have stayed with the client.
+        # Socket buffers absorb a few megabytes; nineteen more must have stayed with the client.
         assert sent * len(request) < 12 << 20
         (connection,) = http.server.connections.open
         held = sum(len(message.path) for message, _ in connection._messages)

@@ -1,4 +1,4 @@
-"""Bodies that changed on their way are not stored."""
+"""Bodies that were corrupted in transit are not stored."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ def digest(name: str, body: bytes) -> str:
 
 
 def test_bodies_are_compared_with_their_digests() -> None:
-    """What is damaged between client and node is not stored; algorithms that are not known prove nothing."""
+    """A body that does not match its digest is not stored; unknown algorithms are ignored."""
     body = b"value"
-    right = [
+    valid_headers = [
         {"Content-MD5": digest("md5", body)},
         {"Content-Digest": f"sha-256=:{digest('sha256', body)}:, sha-512=:{digest('sha512', body)}:"},
         {"Repr-Digest": f"sha-512=:{digest('sha512', body)}:"},
@@ -24,7 +24,7 @@ def test_bodies_are_compared_with_their_digests() -> None:
     ]
 
     async def test(http: Harness) -> None:
-        for headers in right:
+        for headers in valid_headers:
             client = await http.connect()
             assert (await client.request("PUT", "/v1/kv/b/k", headers, body)).status == 204
             if "blake9" not in "".join(headers.values()):

@@ -1,4 +1,4 @@
-"""Every limit is an answer: sizes, times, connections, memory; and nobody else notices."""
+"""Exceeding a limit on size, time, connections or memory gets a response, and affects no other client."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.api.http_harness import HOST_HEADER, QUICK_LIMITS, Harness, problem, 
 SMALL = HttpLimits(value_bytes_max=100_000, document_bytes_max=1000, linger_s=0.2)
 
 
-def test_largest_value_is_taken_and_one_byte_more_is_not() -> None:
+def test_largest_value_is_accepted_and_one_byte_more_is_not() -> None:
     """413 comes before the body is sent, and nothing is stored."""
 
     async def test(http: Harness) -> None:
@@ -58,8 +58,8 @@ def test_documents_have_a_smaller_limit() -> None:
     run(test, SMALL)
 
 
-def test_expectation_is_confirmed_only_when_the_body_is_wanted() -> None:
-    """curl asks before it sends big bodies: a refusal must come instead of 100, not after it."""
+def test_100_continue_is_sent_only_if_the_request_is_acceptable() -> None:
+    """curl sends Expect before large bodies: a refusal must come instead of 100, not after it."""
 
     async def test(http: Harness) -> None:
         head = b"PUT /v1/kv/b/k HTTP/1.1\r\n" + HOST_HEADER + b"Expect: 100-continue\r\nContent-Length: "
@@ -80,7 +80,7 @@ def test_expectation_is_confirmed_only_when_the_body_is_wanted() -> None:
 
 
 def test_compressed_bodies_are_refused() -> None:
-    """Stored as they are they would lose their encoding; unpacked, a small body may fill the memory."""
+    """Stored as is, they would lose their encoding; decompressed, a small body could exhaust memory."""
 
     async def test(http: Harness) -> None:
         answer = await http.request("PUT", "/v1/kv/b/k", {"Content-Encoding": "gzip"}, b"\x1f\x8b")
@@ -92,8 +92,8 @@ def test_compressed_bodies_are_refused() -> None:
 
 
 @pytest.mark.parametrize("half_close", [True, False])
-def test_a_body_that_breaks_off_is_never_stored(half_close: bool) -> None:
-    """Half a value would be a value nobody wrote."""
+def test_truncated_body_is_never_stored(half_close: bool) -> None:
+    """Half a value would be a value that no client wrote."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -132,7 +132,7 @@ def test_a_body_that_breaks_off_is_never_stored(half_close: bool) -> None:
     ],
 )
 def test_ambiguous_framing_is_refused(head: bytes) -> None:
-    """Framing that two servers read differently lets a request hide in another one's body."""
+    """Framing that two servers parse differently allows request smuggling."""
 
     async def test(http: Harness) -> None:
         client, answer = await send_raw(
@@ -145,8 +145,8 @@ def test_ambiguous_framing_is_refused(head: bytes) -> None:
     run(test)
 
 
-def test_a_slow_body_is_given_up_and_its_memory_given_back() -> None:
-    """A body must arrive at a least rate."""
+def test_slow_body_times_out_and_its_memory_is_released() -> None:
+    """A body must arrive at a minimum rate."""
 
     async def test(http: Harness) -> None:
         _, answer = await send_raw(
@@ -159,8 +159,8 @@ def test_a_slow_body_is_given_up_and_its_memory_given_back() -> None:
     run(test, QUICK_LIMITS)
 
 
-def test_a_slow_body_at_the_least_rate_is_taken() -> None:
-    """Time grows with what has come, so that big values on slow lines are not cut off."""
+def test_slow_body_at_the_minimum_rate_is_accepted() -> None:
+    """The timeout grows with the bytes received, so that large values on slow links are not cut off."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -174,7 +174,7 @@ def test_a_slow_body_at_the_least_rate_is_taken() -> None:
 
 
 def test_a_client_that_does_not_read_is_cut_off() -> None:
-    """Its answers are held for a bounded time, and count against the budget while they are."""
+    """Its responses are buffered for a bounded time, and count against the budget meanwhile."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {}, b"x" * (8 << 20))
@@ -193,8 +193,8 @@ def test_a_client_that_does_not_read_is_cut_off() -> None:
     run(test, HttpLimits(request_timeout_s=0.2, transfer_bytes_s_min=40 << 20))
 
 
-def test_a_client_that_asks_on_and_never_reads_is_cut_off() -> None:
-    """Answers without a body must not pile up either."""
+def test_client_that_keeps_sending_and_never_reads_is_cut_off() -> None:
+    """Responses without a body must not pile up either."""
 
     async def test(http: Harness) -> None:
         sock = socket.socket()
@@ -205,24 +205,26 @@ def test_a_client_that_asks_on_and_never_reads_is_cut_off() -> None:
         await http.until(lambda: bool(http.server.connections.open))
         (connection,) = http.server.connections.open
         assert connection.transport is not None
-        # As small as it gets: the system would take some megabytes of answers before the server notices.
+        # Shrink the send buffer: otherwise the kernel absorbs megabytes of responses before the server
+        # notices.
         connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
 
-        async def ask_on() -> None:
+        async def keep_sending() -> None:
             request = b"HEAD /health HTTP/1.1\r\n" + HOST_HEADER + b"\r\n"
             with contextlib.suppress(ConnectionError):
                 while True:
                     await loop.sock_sendall(sock, request * 100)
 
-        await asyncio.wait_for(ask_on(), 20)
+        await asyncio.wait_for(keep_sending(), 20)
         await http.until(lambda: http.sample("sadik_http_answers_cut_off_total") == 1)
         sock.close()
 
     run(test, QUICK_LIMITS)
 
 
-def test_bodies_in_transfer_are_limited_together() -> None:
-    """Many big bodies at once are refused before they fill the memory; announcing alone takes nothing."""
+def test_request_bodies_in_flight_share_one_memory_budget() -> None:
+    """Concurrent large bodies are refused before they exhaust memory; Content-Length alone reserves
+    nothing."""
 
     async def test(http: Harness) -> None:
         head = b"PUT /v1/kv/b/k HTTP/1.1\r\n" + HOST_HEADER + b"Content-Length: 60000\r\n\r\n"
@@ -242,8 +244,8 @@ def test_bodies_in_transfer_are_limited_together() -> None:
     run(test, HttpLimits(transfer_bytes_max=100_000))
 
 
-def test_budget_lets_the_only_holder_through() -> None:
-    """A single value larger than the budget is slow for others, not impossible."""
+def test_sole_holder_may_exceed_the_budget() -> None:
+    """A single value larger than the budget blocks other requests, but can be transferred."""
     budget = ByteBudget(10)
     with Reservation(budget) as first, Reservation(budget) as second:
         assert first.take(8)

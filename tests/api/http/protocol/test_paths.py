@@ -1,4 +1,4 @@
-"""Targets become routes and names without losing a byte."""
+"""Request targets are resolved to routes and names without losing a byte."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ keys = st.binary(min_size=1, max_size=600)
 @given(st.binary())
 @example(b".")
 @example(b"..")
-def test_escape_is_one_segment_that_unescape_gives_back(name: bytes) -> None:
+def test_escape_yields_one_path_segment_and_round_trips(name: bytes) -> None:
     """A name in JSON can be pasted into a path as it is."""
     escaped = escape(name)
     assert unescape(escaped.encode("ascii")) == name
@@ -53,14 +53,14 @@ def test_every_bucket_and_key_has_a_path(bucket: bytes, key: bytes) -> None:
     ],
 )
 def test_keys_are_decoded_once_and_never_normalised(target: bytes, key: bytes) -> None:
-    """Decoding twice, or resolving dots, would make distinct keys one."""
+    """Decoding twice, or resolving dot segments, would merge distinct keys."""
     assert resolve(target)[:3] == (Route.VALUE, b"b", key)
 
 
 @pytest.mark.parametrize("route", [route for route in Route if "{" not in route.template])
 @pytest.mark.parametrize("prefix", [b"", b"http://127.0.0.1:7380", b"HTTPS://node"])
 def test_fixed_routes_are_found_in_origin_and_absolute_form(route: Route, prefix: bytes) -> None:
-    """Proxies may send the absolute form; servers must take it."""
+    """Proxies may send the absolute form; servers must accept it."""
     assert resolve(prefix + route.template.encode() + b"?a=b") == (route, b"", b"", b"a=b")
 
 
@@ -115,11 +115,11 @@ def test_bad_names_are_refused(target: bytes) -> None:
         resolve(target)
 
 
-def test_longest_names_are_taken() -> None:
+def test_longest_names_are_accepted() -> None:
     """The limits themselves are allowed."""
     target = b"/v1/kv/" + b"%41" * BUCKET_BYTES_MAX + b"/" + b"%ff" * KEY_BYTES_MAX
-    found = resolve(target)
-    assert (found.bucket, found.key) == (b"A" * BUCKET_BYTES_MAX, b"\xff" * KEY_BYTES_MAX)
+    resolved = resolve(target)
+    assert (resolved.bucket, resolved.key) == (b"A" * BUCKET_BYTES_MAX, b"\xff" * KEY_BYTES_MAX)
 
 
 def test_query_is_split_and_decoded() -> None:
@@ -130,17 +130,17 @@ def test_query_is_split_and_decoded() -> None:
 
 @pytest.mark.parametrize("query", [b"a=%zz", b"%ff=1", b"a=%c3", b"&".join([b"a=1"] * 17)])
 def test_bad_queries_are_refused(query: bytes) -> None:
-    """Parameters are text, and few."""
+    """Parameters must be valid UTF-8, and their number is limited."""
     with pytest.raises(InvalidRequest):
         parse_query(query)
 
 
 @given(st.binary(max_size=300))
-def test_any_target_is_answered_or_refused(target: bytes) -> None:
-    """No byte string brings out an exception that is not an answer."""
+def test_any_target_is_resolved_or_refused(target: bytes) -> None:
+    """No byte string raises an exception that does not map to a response."""
     try:
-        found = resolve(target)
-        parse_query(found.query)
+        resolved = resolve(target)
+        parse_query(resolved.query)
     except (ProblemError, InvalidRequest):
         return
-    assert len(found.bucket) <= BUCKET_BYTES_MAX
+    assert len(resolved.bucket) <= BUCKET_BYTES_MAX

@@ -13,8 +13,8 @@ from tests.node.cluster import run
 KEY = "/v1/kv/0/k"
 
 
-def test_conditions_decide_at_every_node():
-    """The owner, a follower and a node without a copy give the same answers."""
+def test_preconditions_are_enforced_through_every_node():
+    """The leader, a follower and a node without a replica give the same responses."""
 
     async def scenario():
         async with exact_cluster(4) as cluster:
@@ -26,9 +26,9 @@ def test_conditions_decide_at_every_node():
 
                 assert await status("PUT", "If-Match", "*") == 412
                 assert await status("DELETE", "If-Match", "*") == 412
-                made = await ask(cluster, name, "PUT", KEY, {"If-None-Match": "*"}, b"first")
-                tag = made.headers["etag"]
-                assert made.status == 204
+                created = await ask(cluster, name, "PUT", KEY, {"If-None-Match": "*"}, b"first")
+                tag = created.headers["etag"]
+                assert created.status == 204
                 for other in cluster.names:
                     for method in ("GET", "HEAD"):
                         assert (await ask(cluster, other, method, KEY)).headers["etag"] == tag
@@ -57,7 +57,7 @@ def test_conditions_decide_at_every_node():
     run(scenario())
 
 
-def test_of_writers_with_one_tag_one_wins():
+def test_one_of_concurrent_writers_with_the_same_etag_wins():
     async def scenario():
         async with exact_cluster(3) as cluster:
             tag = (await ask(cluster, "n1", "PUT", KEY, None, b"0")).headers["etag"]
@@ -84,7 +84,7 @@ def test_of_writers_with_one_tag_one_wins():
     ],
 )
 def test_each_write_changes_the_tag(commands):
-    """A value that has changed and come back is another version."""
+    """A value that changed and then changed back is a new version (ABA)."""
 
     async def scenario():
         async with exact_cluster(1) as cluster:
@@ -96,7 +96,7 @@ def test_each_write_changes_the_tag(commands):
     run(scenario())
 
 
-def test_increment_changes_the_tag_in_a_plain_bucket():
+def test_increment_changes_the_tag_in_an_eventually_consistent_bucket():
     async def scenario():
         async with exact_cluster(1) as cluster:
             await ask(cluster, "n1", "PUT", "/v1/kv/plain/k", None, b"5")
@@ -108,12 +108,12 @@ def test_increment_changes_the_tag_in_a_plain_bucket():
     run(scenario())
 
 
-def test_tag_outlives_its_owner_and_not_its_expiry():
+def test_etag_survives_leader_failover_but_not_expiry():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            tag = (await ask(cluster, owner, "PUT", KEY, None, b"1")).headers["etag"]
-            cluster.crash(owner)
+            leader, second, _ = replicas_of(cluster, b"k")
+            tag = (await ask(cluster, leader, "PUT", KEY, None, b"1")).headers["etag"]
+            cluster.crash(leader)
             await at_rest(cluster)
             answer = await ask(cluster, second, "PUT", f"{KEY}?ttl_ms=100", {"If-Match": tag}, b"2")
             assert answer.status == 204
@@ -126,17 +126,17 @@ def test_tag_outlives_its_owner_and_not_its_expiry():
     run(scenario())
 
 
-def test_owner_without_a_majority_does_not_say_that_a_condition_fails():
-    """Another owner may have deleted the key."""
+def test_leader_without_a_majority_does_not_report_a_failed_condition():
+    """A new leader may have deleted the key."""
 
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            await ask(cluster, owner, "PUT", KEY, None, b"1")
-            cluster.cut(owner)
+            leader = replicas_of(cluster, b"k")[0]
+            await ask(cluster, leader, "PUT", KEY, None, b"1")
+            cluster.cut(leader)
             failing, holding = await asyncio.gather(
-                ask(cluster, owner, "PUT", KEY, {"If-None-Match": "*"}, b"2"),
-                ask(cluster, owner, "PUT", KEY, {"If-Match": "*"}, b"2"),
+                ask(cluster, leader, "PUT", KEY, {"If-None-Match": "*"}, b"2"),
+                ask(cluster, leader, "PUT", KEY, {"If-Match": "*"}, b"2"),
             )
             assert (failing.status, failing.json()["outcome"]) == (503, "refused")
             assert (holding.status, holding.json()["outcome"]) == (503, "unknown")
@@ -144,11 +144,11 @@ def test_owner_without_a_majority_does_not_say_that_a_condition_fails():
     run(scenario())
 
 
-def test_conditions_that_cannot_be_kept_are_refused():
+def test_malformed_and_unsupported_conditions_are_refused():
     async def scenario():
         async with exact_cluster(1) as cluster:
             await call(cluster, "n1", "SADD", "set", "a")
-            for method, target, headers, status, words in (
+            for method, target, headers, status, message in (
                 ("PUT", KEY, {"If-None-Match": "abc"}, 400, "in double quotes"),
                 ("PUT", KEY, {"If-None-Match": '"a", *'}, 400, "in double quotes"),
                 ("PUT", KEY, {"If-Match": ""}, 400, "in double quotes"),
@@ -159,7 +159,7 @@ def test_conditions_that_cannot_be_kept_are_refused():
                 ("DELETE", "/v1/kv/0/set", {"If-Match": "*"}, 409, "holds a set"),
             ):
                 answer = await ask(cluster, "n1", method, target, headers, b"")
-                assert (answer.status, words in answer.json()["detail"]) == (status, True), answer
+                assert (answer.status, message in answer.json()["detail"]) == (status, True), answer
             assert await call(cluster, "n1", "EXISTS", "k", "set") == b":1\r\n"
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Probes are answered whatever clients do with the other connections."""
+"""Health probes are served even when clients occupy all other connections."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ FULL = HttpLimits(connections_max=1, linger_s=0.2)
 
 
 def test_probes_are_answered_while_all_connections_are_in_use() -> None:
-    """A service manager would start a healthy node again, just when it is busiest."""
+    """Otherwise a service manager would restart a healthy node just when it is busiest."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -38,8 +38,8 @@ def test_probes_are_answered_while_all_connections_are_in_use() -> None:
     run(test, FULL)
 
 
-def test_silent_clients_take_no_room_from_probes_for_long() -> None:
-    """They are told that there is none, and beyond a number at once."""
+def test_silent_clients_occupy_probe_connections_only_briefly() -> None:
+    """They get 503 after a short wait, or immediately once the probe connections are all in use."""
 
     async def test(http: Harness) -> None:
         await http.connect()
@@ -69,7 +69,7 @@ def test_silent_clients_take_no_room_from_probes_for_long() -> None:
         ([b"GET /health HTTP/2.0\r\n"], b"503"),
     ],
 )
-def test_request_in_pieces_is_answered_when_it_is_whole(pieces: list[bytes], status: bytes) -> None:
+def test_fragmented_request_is_answered_once_complete(pieces: list[bytes], status: bytes) -> None:
     refused: list[None] = []
     probes = Probes(lambda: True, busy("full"), lambda: refused.append(None), 1.0)
     head = b""

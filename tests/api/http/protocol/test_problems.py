@@ -1,4 +1,4 @@
-"""Problem documents: whose fault it was, and whether anything was done."""
+"""Problem documents say whose fault an error was, and whether the request took effect."""
 
 from __future__ import annotations
 
@@ -56,10 +56,10 @@ REASONS = [{"node": "n2", "reason": "timed out"}, {"node": "n3", "reason": "down
         (TimeoutError("secret state"), 500, "INTERNAL", {"outcome": "unknown"}),
     ],
 )
-def test_errors_say_whose_fault_and_what_happened(
+def test_errors_map_to_a_status_code_and_outcome(
     error: Exception, status: int, code: str, members: dict[str, object], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Each error has one status, a stable word and its outcome; the text of a bug stays in the log."""
+    """The code is stable, and the message of an internal error appears only in the log."""
 
     async def test(http: Harness) -> None:
         http.coordinator.fault = error
@@ -78,7 +78,7 @@ def test_errors_say_whose_fault_and_what_happened(
     run(test)
 
 
-def test_problem_text_that_is_not_unicode_is_still_an_answer() -> None:
+def test_problem_text_with_invalid_unicode_is_still_sent() -> None:
     """Bytes of a request may come back in an error's text."""
 
     async def test(http: Harness) -> None:

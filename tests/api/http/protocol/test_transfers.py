@@ -1,4 +1,4 @@
-"""Bodies under way: answers that nobody reads, and the rest of a request that is answered already."""
+"""Bodies in flight: unread responses, and the remaining body of a request that was already answered."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.api.http_harness import Harness, run
 HOST = b"Host: localhost\r\n"
 
 
-def test_answers_in_transfer_are_limited_together() -> None:
-    """Slow readers of big values are refused before they fill the memory, as senders are."""
+def test_responses_in_flight_share_one_memory_budget() -> None:
+    """Slow readers of large values are refused before they exhaust memory, as slow senders are."""
 
     async def test(http: Harness) -> None:
         await http.request("PUT", "/v1/kv/b/k", {}, b"x" * (8 << 20))
@@ -29,7 +29,7 @@ def test_answers_in_transfer_are_limited_together() -> None:
             await loop.sock_connect(sock, ("127.0.0.1", http.port))
             await loop.sock_sendall(sock, b"GET /v1/kv/b/k HTTP/1.1\r\n" + HOST + b"\r\n")
             socks.append(sock)
-        # Time for every answer that would be held to be written.
+        # Give the server time to write every response that it would buffer.
         for _ in range(200):
             await asyncio.sleep(0.001)
         held = sum(c._socket.get_write_buffer_size() for c in http.server.connections.open if c._socket)
@@ -41,8 +41,8 @@ def test_answers_in_transfer_are_limited_together() -> None:
     run(test, HttpLimits(transfer_bytes_max=20 << 20))
 
 
-def test_rest_of_a_body_is_no_head() -> None:
-    """A PUT that is refused before its body is read: one answer, not a second one for the next request."""
+def test_unread_body_is_not_parsed_as_the_next_head() -> None:
+    """A PUT that is refused before its body is read gets one response, and the next request gets its own."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -57,8 +57,8 @@ def test_rest_of_a_body_is_no_head() -> None:
     run(test)
 
 
-def test_idle_connection_after_a_rest_is_not_late() -> None:
-    """30 s after such a rest nothing is owed."""
+def test_unread_body_does_not_start_the_head_timeout() -> None:
+    """After the rest of a refused body the connection is idle, so the 30 s head timeout does not apply."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -74,8 +74,8 @@ def test_idle_connection_after_a_rest_is_not_late() -> None:
 
 
 @pytest.mark.parametrize("turns", range(5))
-def test_body_right_behind_its_head_is_no_head(turns: int) -> None:
-    """Also with the least limits on heads that an operator may set; what is done is not called refused."""
+def test_body_right_behind_its_head_is_not_counted_as_head(turns: int) -> None:
+    """Even with the smallest head limits an operator may set: an applied write is not reported as refused."""
 
     async def test(http: Harness) -> None:
         transport = FakeTransport(asyncio.get_running_loop())
@@ -98,7 +98,7 @@ HOST = b"Host: localhost\r\n"
 
 
 def test_refusal_instead_of_100_ends_the_connection() -> None:
-    """Its client does not send the body: what comes next on this connection would be taken for it."""
+    """The client does not send the body, so the next request on this connection would be mistaken for it."""
 
     async def test(http: Harness) -> None:
         http.coordinator.is_ready = False
@@ -110,7 +110,7 @@ def test_refusal_instead_of_100_ends_the_connection() -> None:
         assert refused.status == 503
         http.coordinator.is_ready = True
         if refused.headers.get("connection") != "close":
-            # As Go's client did until CVE-2024-24791 was mended: the connection is said to stay.
+            # Reuse a connection that the server left open, as Go's client did until CVE-2024-24791 was fixed.
             again = await client.request("GET", "/health")
             assert again.status == 200
 
@@ -132,8 +132,8 @@ def test_refusal_instead_of_100_ends_the_connection() -> None:
         ("PUT /v1/kv/b/k HTTP/1.1", "Expect: 200-ok", 417),
     ],
 )
-def test_body_that_is_not_the_value_is_never_stored(request_line: str, field: str, status: int) -> None:
-    """A part, or bytes in a coding that would be lost."""
+def test_partial_or_encoded_body_is_never_stored(request_line: str, field: str, status: int) -> None:
+    """The body is only a range of the value, or has an encoding that would be lost."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()

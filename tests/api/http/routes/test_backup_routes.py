@@ -1,4 +1,4 @@
-"""Routes of backups: pieces of files, pages of lines, and bodies of one type each."""
+"""Backup routes: file chunks, pages of JSON lines, and the one content type that each route accepts."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from tests.api.http_harness import Harness, run
 JSON = {"Content-Type": "application/json"}
 
 
-def test_checkpoint_is_made_read_and_released() -> None:
+def test_checkpoint_is_created_read_and_released() -> None:
     async def test(http: Harness) -> None:
-        made = (await http.request("POST", "/v1/checkpoints", JSON, b'{"of": "log"}')).json()
-        assert made["files"] == [{"name": "log/0000000001.segment", "bytes": 5}]
+        checkpoint = (await http.request("POST", "/v1/checkpoints", JSON, b'{"of": "log"}')).json()
+        assert checkpoint["files"] == [{"name": "log/0000000001.segment", "bytes": 5}]
         piece = await http.request("GET", "/v1/checkpoints?checkpoint=c&file=log/1&offset=2")
         assert (piece.headers["content-type"], piece.body) == ("application/octet-stream", b"tes")
         assert (await http.request("DELETE", "/v1/checkpoints?checkpoint=c")).status == 204
@@ -21,7 +21,7 @@ def test_checkpoint_is_made_read_and_released() -> None:
     run(test)
 
 
-def test_page_of_lines_names_the_next_one() -> None:
+def test_page_of_lines_has_the_cursor_of_the_next_page() -> None:
     async def test(http: Harness) -> None:
         first = await http.request("GET", "/v1/lines/b")
         assert (first.headers["content-type"], first.headers["x-sadik-cursor"]) == (
@@ -46,15 +46,15 @@ def test_page_of_lines_names_the_next_one() -> None:
         "?checkpoint=c&file=f&offset=0&more=1",
     ],
 )
-def test_question_that_is_none_is_refused(query: str) -> None:
+def test_invalid_checkpoint_query_is_refused(query: str) -> None:
     async def test(http: Harness) -> None:
         assert (await http.request("GET", f"/v1/checkpoints{query}")).status == 400
 
     run(test)
 
 
-def test_body_of_another_type_is_refused() -> None:
-    """A form of a web page can send text without asking its user."""
+def test_body_of_another_content_type_is_refused() -> None:
+    """A form on a web page can post text without the user's consent (CSRF)."""
 
     async def test(http: Harness) -> None:
         for path, kind in (("/v1/checkpoints", "text/plain"), ("/v1/restore", "application/json")):

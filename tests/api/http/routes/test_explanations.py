@@ -1,4 +1,4 @@
-"""``explain`` shows the owner of an exact key, over HTTP, RESP and on the command line."""
+"""``explain`` shows the leader of a strongly consistent key, over HTTP, RESP and on the command line."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.features.consistent.stories import at_rest, call, exact_cluster, repl
 from tests.node.cluster import run
 
 
-async def explained(one, name, bucket="0"):
-    document = (await ask(one, name, "GET", f"/v1/kv/{bucket}/k?explain=1")).json()
+async def explained(cluster, name, bucket="0"):
+    document = (await ask(cluster, name, "GET", f"/v1/kv/{bucket}/k?explain=1")).json()
     assert fits(document, "Explanation")
     return document
 
@@ -24,45 +24,45 @@ def printed(document):
     return " ".join(capture.get().split())
 
 
-def test_explanation_follows_the_owner():
+def test_explanation_follows_leader_changes():
     async def scenario():
         async with exact_cluster(4) as cluster:
             first, second, third = replicas = replicas_of(cluster, b"k")
             (other,) = {*cluster.names} - {*replicas}
             await call(cluster, other, "SET", "k", "v")
             await at_rest(cluster)
-            stand = term_of(cluster, b"k").cursor
-            ballot = {"number": stand.ballot.number, "node": first}
-            found = await explained(cluster, other)
-            assert found["exact"] == {"owner": first, "ballot": ballot, "voters": [sorted(replicas)]}
-            assert (found["n"], found["r"], found["w"]) == (3, 2, 2)
+            position = term_of(cluster, b"k").cursor
+            ballot = {"number": position.ballot.number, "node": first}
+            explanation = await explained(cluster, other)
+            assert explanation["exact"] == {"owner": first, "ballot": ballot, "voters": [sorted(replicas)]}
+            assert (explanation["n"], explanation["r"], explanation["w"]) == (3, 2, 2)
             state = {"promised": ballot, "condition": "sound", "is_voter": True}
-            state["position"] = {"ballot": ballot, "stamp": f"{stand.stamp:016x}"}
-            assert {it["node"]: it["exact"] for it in found["replicas"]} == {
+            state["position"] = {"ballot": ballot, "stamp": f"{position.stamp:016x}"}
+            assert {replica["node"]: replica["exact"] for replica in explanation["replicas"]} == {
                 name: state | {"role": "owner" if name == first else "follower"} for name in replicas
             }
-            at = f"{stand.ballot.number} of {first}"
+            at = f"{position.ballot.number} of {first}"
             assert (
                 f"strongly consistent: leader {first}; ballot {at}; voters {', '.join(sorted(replicas))}"
-                in printed(found)
+                in printed(explanation)
             )
-            assert f"{second} follower sound yes {at} {at} at {stand.stamp:016x}" in printed(found)
+            assert f"{second} follower sound yes {at} {at} at {position.stamp:016x}" in printed(explanation)
 
             cluster.crash(first)
             await at_rest(cluster)
-            found = await explained(cluster, other)
-            assert found["exact"]["owner"] == second
-            assert found["exact"]["ballot"]["number"] > ballot["number"]
-            assert "exact" not in found["replicas"][0]
-            assert f"{first} unknown" in printed(found)
+            explanation = await explained(cluster, other)
+            assert explanation["exact"]["owner"] == second
+            assert explanation["exact"]["ballot"]["number"] > ballot["number"]
+            assert "exact" not in explanation["replicas"][0]
+            assert f"{first} unknown" in printed(explanation)
 
             await cluster.kill(second)
-            found = await explained(cluster, third)
-            assert (found["exact"]["owner"], found["exact"]["ballot"]["node"]) == (None, second)
-            assert "strongly consistent: no leader" in printed(found)
+            explanation = await explained(cluster, third)
+            assert (explanation["exact"]["owner"], explanation["exact"]["ballot"]["node"]) == (None, second)
+            assert "strongly consistent: no leader" in printed(explanation)
 
             plain = await explained(cluster, third, "plain")
-            assert not any("exact" in it for it in (plain, *plain["replicas"]))
+            assert not any("exact" in section for section in (plain, *plain["replicas"]))
 
     run(scenario())
 
@@ -70,13 +70,17 @@ def test_explanation_follows_the_owner():
 def test_resp_shows_the_same():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            found, client = await explained(cluster, "n1"), cluster.connect("n1")
+            explanation, client = await explained(cluster, "n1"), cluster.connect("n1")
             await client.call(b"HELLO", b"3")
             (reply,) = Parser(1 << 20).feed(await client.call(b"SADIK.EXPLAIN", b"k"))
-            owner = found["exact"]["owner"].encode()
-            ballot = {b"number": found["exact"]["ballot"]["number"], b"node": owner}
-            assert reply[b"exact"] == {b"owner": owner, b"ballot": ballot, b"voters": [[b"n1", b"n2", b"n3"]]}
-            timestamp = int(found["replicas"][0]["exact"]["position"]["stamp"], 16)
+            leader = explanation["exact"]["owner"].encode()
+            ballot = {b"number": explanation["exact"]["ballot"]["number"], b"node": leader}
+            assert reply[b"exact"] == {
+                b"owner": leader,
+                b"ballot": ballot,
+                b"voters": [[b"n1", b"n2", b"n3"]],
+            }
+            timestamp = int(explanation["replicas"][0]["exact"]["position"]["stamp"], 16)
             assert reply[b"replicas"][0][b"exact"] == {
                 b"role": b"owner",
                 b"promised": ballot,

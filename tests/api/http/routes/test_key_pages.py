@@ -1,4 +1,4 @@
-"""Pages of keys: those with a prefix, however few they are, and what each holds; on a whole node."""
+"""Paged key listings on a whole node: prefix filters, however selective, and details of each key."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ CHECK = Checker(json.loads(json.dumps(openapi.document(openapi.HttpLimits()))))
 JSON = {"Content-Type": "application/json"}
 
 
-def run(story: Callable[[Client], Awaitable[None]]) -> None:
-    async def whole() -> None:
+def run(scenario: Callable[[Client], Awaitable[None]]) -> None:
+    async def main() -> None:
         async with serving_node() as port:
             client = Client(*await asyncio.open_connection("127.0.0.1", port))
             try:
-                await story(client)
+                await scenario(client)
             finally:
                 client.writer.close()
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
 async def pages(client: Client, query: str) -> list[dict[str, object]]:
     """All pages of bucket ``b`` from the first to the last."""
-    found, cursor = [], "0"
+    result, cursor = [], "0"
     while cursor is not None:
         answer = await client.request("GET", f"/v1/kv/b?cursor={cursor}&{query}")
         assert answer.status == 200
         assert CHECK.fits(answer.json(), {"$ref": "#/components/schemas/KeyPage"})
-        found.append(answer.json())
-        cursor = found[-1]["cursor"]
-    return found
+        result.append(answer.json())
+        cursor = result[-1]["cursor"]
+    return result
 
 
 def test_prefix_finds_all_its_keys_and_no_others() -> None:
@@ -47,16 +47,16 @@ def test_prefix_finds_all_its_keys_and_no_others() -> None:
                 "PUT", f"/v1/kv/b/{'cart' if number % 100 else 'rare%2F'}%3A{number}", {}, b"v"
             )
         for prefix, count in (("rare/", 15), ("cart", 1485), ("cart:1499", 1), ("none", 0), ("", 1500)):
-            found = await pages(client, f"count=100&prefix={prefix}")
-            keys = [key for page in found for key in page["keys"]]
+            all_pages = await pages(client, f"count=100&prefix={prefix}")
+            keys = [key for page in all_pages for key in page["keys"]]
             assert len(keys) == len({*keys}) == count
-            # A rare one needs no page for each hundred keys that are looked at.
-            assert len(found) <= 1 + count // 90
+            # A rare prefix does not need one page per hundred keys scanned.
+            assert len(all_pages) <= 1 + count // 90
 
     run(scenario)
 
 
-def test_details_tell_what_each_key_holds() -> None:
+def test_details_give_type_size_and_expiry_of_each_key() -> None:
     async def scenario(client: Client) -> None:
         for target, body in (
             ("counters/b/hits?ttl_ms=60000", b'{"add": 1234}'),
@@ -67,15 +67,15 @@ def test_details_tell_what_each_key_holds() -> None:
             assert (await client.request("POST", f"/v1/{target}", JSON, body)).status == 200
         await client.request("PUT", "/v1/kv/b/%C3%A4", {}, b"12345")
         (page,) = await pages(client, "details=1")
-        found = dict(zip(page["keys"], page["details"], strict=True))
-        assert {key: (one["type"], one["size"]) for key, one in found.items()} == {
+        details = dict(zip(page["keys"], page["details"], strict=True))
+        assert {key: (detail["type"], detail["size"]) for key, detail in details.items()} == {
             "hits": ("string", 4),
             "tags": ("set", 2),
             "ann": ("hash", 3),
             "scores": ("zset", 1),
             "%C3%A4": ("string", 5),
         }
-        assert [key for key, one in found.items() if one["expires_at_ms"]] == ["hits"]
+        assert [key for key, detail in details.items() if detail["expires_at_ms"]] == ["hits"]
         (page,) = await pages(client, "details=1&prefix=%C3%A4")
         assert page["keys"] == ["%C3%A4"]
 

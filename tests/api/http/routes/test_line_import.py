@@ -54,19 +54,19 @@ def before_each_page(action):
 
 
 def lines(kind, numbers, *, replace=True, **more):
-    """The lines of the collection ``k``, whose elements are some numbers."""
-    found = []
+    """The JSON lines of the collection ``k``, whose elements are ``numbers``."""
+    documents = []
     for first in range(0, len(numbers), 10):
-        some = numbers[first : first + 10]
+        chunk = numbers[first : first + 10]
         members = {
-            "set": some,
-            "hash": dict.fromkeys(some, "v"),
-            "sorted_set": {number: number for number in some},
-            "list": {_POSITIONS[number].hex(): number for number in some},
-            "stream": {f"{number}-1": ["n", number] for number in some},
+            "set": chunk,
+            "hash": dict.fromkeys(chunk, "v"),
+            "sorted_set": {number: number for number in chunk},
+            "list": {_POSITIONS[number].hex(): number for number in chunk},
+            "stream": {f"{number}-1": ["n", number] for number in chunk},
         }
-        found.append({"key": "k", kind: members[kind], "replace": replace and not first, **more})
-    return "".join(json.dumps(line) + "\n" for line in found).encode()
+        documents.append({"key": "k", kind: members[kind], "replace": replace and not first, **more})
+    return "".join(json.dumps(line) + "\n" for line in documents).encode()
 
 
 async def post(nodes, name, body, query=""):
@@ -96,7 +96,7 @@ def fill_memory(nodes, *names, used=101):
 @pytest.mark.parametrize("bucket", ["plain", "exact"])
 @pytest.mark.parametrize("seed", range(3))
 @in_virtual_time
-async def test_readers_and_faults_never_find_too_few_elements(bucket, seed):
+async def test_import_with_faults_never_exposes_missing_elements(bucket, seed):
     rng = random.Random(seed)
     async with serving(4, bucket, seed) as nodes:
         nodes.jitter(seed)
@@ -132,7 +132,7 @@ async def check_one_import(nodes, rng):
             fill_memory(nodes)
         with before_each_page(between_pages):
             answer = await post(nodes, entry, lines(kind, new, replace=replace))
-    story = f"{kind}, {fault}: from {before} to {after}: {answer.body}"
+    context = f"{kind}, {fault}: from {before} to {after}: {answer.body}"
     fill_memory(nodes, used=0)
     await nodes.rest()
     nodes.server(victim)
@@ -140,16 +140,16 @@ async def check_one_import(nodes, rng):
     final = await state(reader)
     reader.close()
     if answer.status == 200:
-        assert final == after, story
+        assert final == after, context
     elif answer.json().get("outcome") != "unknown":
-        assert final == before, story
-        assert fault == "full" or is_wrong_type, story
+        assert final == before, context
+        assert fault == "full" or is_wrong_type, context
     else:
-        # A leader stops for full followers, and a coordinator may crash.
-        assert fault == "crash" or nodes.is_strong, story
+        # A leader stops accepting writes when its followers are full, and a coordinator may crash.
+        assert fault == "crash" or nodes.is_strong, context
     if old_kind == kind:
-        for found in filter(None, [*seen, final]):
-            assert found == after or {*old} <= {*found[1]} <= {*old, *new}, story
+        for observed in filter(None, [*seen, final]):
+            assert observed == after or {*old} <= {*observed[1]} <= {*old, *new}, context
 
 
 @pytest.mark.parametrize("bucket", ["plain", "exact"])
@@ -199,7 +199,7 @@ async def test_a_key_that_would_not_fit_into_memory_is_refused_before_its_first_
 
 
 @in_virtual_time
-async def test_a_collection_is_not_replaced_while_most_replicas_would_store_only_the_delete():
+async def test_replacement_is_refused_if_most_replicas_could_store_only_the_delete():
     async with serving(3, "plain") as nodes:
         await post(nodes, "n1", lines("set", [1, 2]))
         fill_memory(nodes, "n2", "n3", used=200)
@@ -211,7 +211,7 @@ async def test_a_collection_is_not_replaced_while_most_replicas_would_store_only
 
 @in_virtual_time
 async def test_consumer_groups_arrive_after_all_entries():
-    """An export has the groups first."""
+    """An export lists the groups before the entries."""
     delivered = []
 
     async def poll(step):
@@ -241,17 +241,17 @@ async def test_consumer_groups_arrive_after_all_entries():
 @in_virtual_time
 async def test_a_truncated_body_does_not_truncate_its_last_collection(cut):
     async with serving(1, "plain") as nodes:
-        *whole, last = lines("set", [*range(30)]).splitlines(keepends=True)
-        answer = await post(nodes, "n1", b'{"key":"a","set":[1]}\n' + b"".join(whole) + last[:cut])
+        *complete_lines, last = lines("set", [*range(30)]).splitlines(keepends=True)
+        answer = await post(nodes, "n1", b'{"key":"a","set":[1]}\n' + b"".join(complete_lines) + last[:cut])
         assert (answer.status, answer.json()["line"]) == (400, 4)
         assert "earlier lines of this key were not written" in answer.json()["detail"]
         assert await nodes.caller("n1")("KEYS", "*") == ["a"]
-        answer = await post(nodes, "n1", b"".join(whole) + b'{"key":"other","set"')
+        answer = await post(nodes, "n1", b"".join(complete_lines) + b'{"key":"other","set"')
         assert (answer.json()["line"], await nodes.caller("n1")("SCARD", "k")) == (3, 20)
 
 
 @in_virtual_time
-async def test_a_line_that_is_cut_before_its_key_may_belong_to_the_previous_one():
+async def test_line_truncated_before_its_key_may_belong_to_the_previous_key():
     async with serving(1, "plain") as nodes:
         await post(nodes, "n1", lines("set", [1, 2]))
         answer = await post(nodes, "n1", b'{"hash":{"a":1},"key":"k","replace":true}\n{"hash":{"b":')
@@ -331,7 +331,7 @@ async def test_an_import_sends_keyspace_notifications():
 
 
 @in_virtual_time
-async def test_empty_lines_cost_little_and_keep_the_numbers_of_later_lines():
+async def test_empty_lines_are_cheap_and_count_in_line_numbers():
     async with serving(1, "plain") as nodes:
         began = time.process_time()
         answer = await post(nodes, "n1", b"\r\n\n" * (10 << 20) + b"no line")

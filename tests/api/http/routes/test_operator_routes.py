@@ -1,4 +1,4 @@
-"""Administration of the cluster over HTTP: what is ordered arrives as it was meant, or is refused whole."""
+"""Cluster administration over HTTP: an operator's request is passed on unchanged, or refused as a whole."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from tests.api.http_harness import Answer, Harness, run
 JSON = {"Content-Type": "application/json"}
 
 
-async def order(http: Harness, path: str, document: object) -> Answer:
+async def post(http: Harness, path: str, document: object) -> Answer:
     return await http.request("POST", path, JSON, json.dumps(document).encode())
 
 
 def test_layout_is_staged_planned_and_committed() -> None:
-    """The three steps of a change, and the way back."""
+    """The three steps of a layout change, and reverting it."""
 
     async def test(http: Harness) -> None:
         change = {"action": "join", "node": "n2", "capacity": 50}
-        plan = (await order(http, "/v1/layout/stage", change)).json()
+        plan = (await post(http, "/v1/layout/stage", change)).json()
         assert plan["changes"] == [change]
         assert (await http.request("GET", "/v1/layout/plan")).json() == plan
         assert (await http.request("DELETE", "/v1/layout/stage")).json()["changes"] == []
@@ -30,8 +30,8 @@ def test_layout_is_staged_planned_and_committed() -> None:
         for method, query in (("DELETE", "force=0"), ("DELETE", "force=1&x")):
             assert (await http.request(method, f"/v1/layout/stage?{query}")).status == 400
         replacing = {"action": "replace", "node": "n1", "with": "n3"}
-        await order(http, "/v1/layout/stage", replacing)
-        layout = (await order(http, "/v1/layout/commit", {"version": plan["version"]})).json()
+        await post(http, "/v1/layout/stage", replacing)
+        layout = (await post(http, "/v1/layout/commit", {"version": plan["version"]})).json()
         assert layout["version"] == plan["version"]
         assert http.cluster.orders == [
             ("stage", change),
@@ -44,8 +44,8 @@ def test_layout_is_staged_planned_and_committed() -> None:
     run(test)
 
 
-def test_whether_a_node_may_stop_is_a_status() -> None:
-    """Orchestrators look at that alone; 503 means to ask again later. Only the node may be asked for."""
+def test_can_stop_reports_its_result_in_the_status_code() -> None:
+    """Orchestrators check only the status; 503 means retry later. ``node`` is the only parameter."""
 
     async def test(http: Harness) -> None:
         assert (await http.request("GET", "/v1/can-stop?node=n2")).json() == {"node": "n2", "can_stop": True}
@@ -62,19 +62,19 @@ def test_whether_a_node_may_stop_is_a_status() -> None:
 
 
 def test_commit_that_the_cluster_forbids_is_a_conflict() -> None:
-    """409 says that looking again helps; a majority that was not reached is 503, with who said what."""
+    """409 tells the client to re-read the plan; a missed majority is 503, with each node's reason."""
 
     async def test(http: Harness) -> None:
-        answer = await order(http, "/v1/layout/commit", {"version": 7, "force": True})
+        answer = await post(http, "/v1/layout/commit", {"version": 7, "force": True})
         assert (answer.status, answer.json()["code"]) == (409, "CONFLICT")
         assert answer.json()["detail"] == "the plan is of version 2 now"
         assert answer.json()["outcome"] == "refused"
         http.cluster.fault = QuorumMissed("no majority", required=2, received=1, reasons=(("n2", "down"),))
-        answer = await order(http, "/v1/layout/commit", {"version": 2})
+        answer = await post(http, "/v1/layout/commit", {"version": 2})
         assert answer.status == 503
         assert answer.json()["replicas"] == [{"node": "n2", "reason": "down"}]
         http.cluster.fault = InvalidRequest("the layout has this node")
-        assert (await order(http, "/v1/leave", {})).status == 409
+        assert (await post(http, "/v1/leave", {})).status == 409
 
     run(test)
 
@@ -103,26 +103,26 @@ def test_commit_that_the_cluster_forbids_is_a_conflict() -> None:
         ("/v1/moves", {"bytes_per_second_max": "10MiB"}),
     ],
 )
-def test_orders_that_make_no_sense_are_refused(path: str, document: object) -> None:
-    """A member that is misspelt would otherwise be an order for something else."""
+def test_invalid_operator_requests_are_refused(path: str, document: object) -> None:
+    """A misspelt field would otherwise change the meaning of the request."""
 
     async def test(http: Harness) -> None:
-        assert (await order(http, path, document)).status == 400
+        assert (await post(http, path, document)).status == 400
         assert all(name == "stage" for name, *_ in http.cluster.orders)
 
     run(test)
 
 
-def test_hints_and_repair_are_told_and_ordered() -> None:
-    """An empty body asks for what is usual."""
+def test_hints_and_repair_can_be_queried_and_controlled() -> None:
+    """An empty body means the defaults."""
 
     async def test(http: Harness) -> None:
         assert (await http.request("GET", "/v1/members")).json() == http.cluster.members()
         assert (await http.request("GET", "/v1/hints")).json()["owners"][0]["owner"] == "n2"
         assert (await http.request("POST", "/v1/hints/wait", JSON, b"")).status == 200
-        assert (await order(http, "/v1/hints/wait", {"timeout_ms": 5})).json()["delivered"] == 3
-        assert (await order(http, "/v1/repair", {"partition": 1})).json()["running"] is True
-        assert (await order(http, "/v1/repair", {})).status == 200
+        assert (await post(http, "/v1/hints/wait", {"timeout_ms": 5})).json()["delivered"] == 3
+        assert (await post(http, "/v1/repair", {"partition": 1})).json()["running"] is True
+        assert (await post(http, "/v1/repair", {})).status == 200
         assert (await http.request("GET", "/v1/repair")).json()["errors"] == ["n2: timed out"]
         assert http.cluster.orders == [
             ("wait_hints", WAIT_MS_DEFAULT),
@@ -131,30 +131,30 @@ def test_hints_and_repair_are_told_and_ordered() -> None:
             ("repair", None),
         ]
         http.cluster.fault = Unavailable("some hints are still undelivered after 5 ms")
-        assert (await order(http, "/v1/hints/wait", {"timeout_ms": 5})).status == 503
+        assert (await post(http, "/v1/hints/wait", {"timeout_ms": 5})).status == 503
 
     run(test)
 
 
-def test_moves_are_told_and_limited() -> None:
-    """The answer to an order is what a look shows."""
+def test_rebalancing_can_be_queried_and_throttled() -> None:
+    """A GET shows the limit that was set by POST."""
 
     async def test(http: Harness) -> None:
-        assert (await order(http, "/v1/moves", {"bytes_per_second_max": 50_000_000})).status == 200
-        moves = (await http.request("GET", "/v1/moves")).json()
-        assert (moves["step"], moves["bytes_per_second_max"]) == ("copying", 50_000_000)
+        assert (await post(http, "/v1/moves", {"bytes_per_second_max": 50_000_000})).status == 200
+        progress = (await http.request("GET", "/v1/moves")).json()
+        assert (progress["step"], progress["bytes_per_second_max"]) == ("copying", 50_000_000)
         assert http.cluster.orders == [("limit_rebalancing", 50_000_000)]
 
     run(test)
 
 
 def test_member_that_is_needed_is_not_removed() -> None:
-    """409: it is there, and it counts."""
+    """409: the member exists and is still in the layout."""
 
     async def test(http: Harness) -> None:
-        assert (await order(http, "/v1/members/remove", {"node": "n2"})).json() == http.cluster.members()
+        assert (await post(http, "/v1/members/remove", {"node": "n2"})).json() == http.cluster.members()
         http.cluster.fault = InvalidRequest("the layout has node n2")
-        answer = await order(http, "/v1/members/remove", {"node": "n2"})
+        answer = await post(http, "/v1/members/remove", {"node": "n2"})
         assert (answer.status, answer.json()["detail"]) == (409, "the layout has node n2")
         http.cluster.fault = InvalidRequest("reads go to the new replicas already")
         assert (await http.request("DELETE", "/v1/layout/stage")).status == 409
@@ -163,8 +163,8 @@ def test_member_that_is_needed_is_not_removed() -> None:
 
 
 @pytest.mark.parametrize("kind", [None, "text/plain", "application/x-www-form-urlencoded"])
-def test_foreign_web_page_cannot_give_orders(kind: str | None) -> None:
-    """A page may make its reader's browser post these types to any address; JSON it may not, unasked."""
+def test_operator_routes_refuse_cross_site_form_posts(kind: str | None) -> None:
+    """CSRF: a page can make a browser post these content types anywhere, but JSON needs a preflight."""
 
     async def test(http: Harness) -> None:
         headers = {} if kind is None else {"Content-Type": kind}
@@ -175,13 +175,13 @@ def test_foreign_web_page_cannot_give_orders(kind: str | None) -> None:
     run(test)
 
 
-def test_orders_want_the_secret_and_do_not_wait_for_readiness() -> None:
+def test_operator_routes_need_the_secret_but_not_readiness() -> None:
     """A cluster whose quorums cannot be met is the one that needs its operator."""
     secret = b"correct horse battery"
 
     async def test(http: Harness) -> None:
         http.coordinator.is_ready = False
-        assert (await order(http, "/v1/leave", {})).status == 401
+        assert (await post(http, "/v1/leave", {})).status == 401
         assert http.cluster.orders == []
         headers = {**JSON, "Authorization": "Bearer " + secret.decode()}
         assert (await http.request("POST", "/v1/leave", headers, b"{}")).status == 200
@@ -190,8 +190,8 @@ def test_orders_want_the_secret_and_do_not_wait_for_readiness() -> None:
     run(test, secret=secret)
 
 
-def test_server_without_a_cluster_says_so() -> None:
-    """404, and the rest is served."""
+def test_cluster_routes_are_404_on_a_server_without_a_cluster() -> None:
+    """The other routes are still served."""
 
     async def test(http: Harness) -> None:
         http.server.application.services.administration = None

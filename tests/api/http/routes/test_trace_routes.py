@@ -1,4 +1,4 @@
-"""The route of traces, and requests for values in a trace."""
+"""The trace route, and how value requests are recorded in a trace."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.api.http_harness import Harness, run
 
 JSON = {"Content-Type": "application/json"}
 SALT = "5a" * 16
-ORDER = json.dumps({"salt": SALT}).encode()
+START_BODY = json.dumps({"salt": SALT}).encode()
 
 
 def test_requests_for_values_are_recorded_until_the_trace_is_dropped(
@@ -19,7 +19,7 @@ def test_requests_for_values_are_recorded_until_the_trace_is_dropped(
 ) -> None:
     async def test(http: Harness) -> None:
         before = dict(vars(http.server.application))
-        name = (await http.request("POST", "/v1/trace", JSON, ORDER)).json()["trace"]
+        name = (await http.request("POST", "/v1/trace", JSON, START_BODY)).json()["trace"]
         await http.request("GET", "/v1/kv/b/key")
         await http.request("PUT", "/v1/kv/b/key", {}, b"value")
         context = (await http.request("GET", "/v1/kv/b/key")).headers["x-sadik-context"]
@@ -40,7 +40,7 @@ def test_requests_for_values_are_recorded_until_the_trace_is_dropped(
 
 
 @pytest.mark.parametrize(
-    ("method", "query", "order"),
+    ("method", "query", "document"),
     [
         ("POST", "", {}),
         ("POST", "", {"salt": "00"}),
@@ -53,9 +53,9 @@ def test_requests_for_values_are_recorded_until_the_trace_is_dropped(
         ("DELETE", "", None),
     ],
 )
-def test_wrong_requests_are_refused(method: str, query: str, order: object) -> None:
+def test_invalid_requests_are_refused(method: str, query: str, document: object) -> None:
     async def test(http: Harness) -> None:
-        body = None if order is None else json.dumps(order).encode()
+        body = None if document is None else json.dumps(document).encode()
         assert (await http.request(method, f"/v1/trace?{query}", JSON, body)).status == 400
 
     run(test)

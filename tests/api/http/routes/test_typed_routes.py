@@ -19,13 +19,13 @@ CHECK = Checker(json.loads(json.dumps(openapi.document(openapi.HttpLimits()))))
 
 
 class Api:
-    """One connection; every answer is checked against the OpenAPI document."""
+    """One connection; every response is checked against the OpenAPI document."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def ask(self, method: str, path: str, body: object = None) -> Answer:
-        """``path`` begins behind ``/v1/``; ``body`` is sent as JSON."""
+        """``path`` is relative to ``/v1/``; ``body`` is sent as JSON."""
         headers, data = {}, None
         if body is not None:
             headers, data = {"Content-Type": "application/json"}, json.dumps(body).encode()
@@ -59,20 +59,20 @@ class Api:
         return answer.status, document["code"], document.get("outcome")
 
 
-def run(story: Callable[[Api], Awaitable[None]]) -> None:
-    async def whole() -> None:
+def run(scenario: Callable[[Api], Awaitable[None]]) -> None:
+    async def main() -> None:
         async with serving_node() as port:
             client = Client(*await asyncio.open_connection("127.0.0.1", port))
             try:
-                await story(Api(client))
+                await scenario(Api(client))
             finally:
                 await client.close()
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
 def test_counter():
-    """Begins at 0, takes whole numbers and fractions, ends with DELETE."""
+    """Starts at 0, accepts integers and floats, and is removed by DELETE."""
 
     async def scenario(api: Api) -> None:
         assert await api.refused("GET", "counters/0/hits") == (404, "NOTFOUND", None)
@@ -91,8 +91,8 @@ def test_counter():
     run(scenario)
 
 
-def test_a_refused_change_leaves_the_expiry():
-    """It would end a key, and one of another type, too."""
+def test_refused_change_does_not_set_the_expiry():
+    """Otherwise a refused request could expire a key, even one of another type."""
 
     async def scenario(api: Api) -> None:
         await api.post("counters/0/hits", {"add": 1.5})
@@ -108,7 +108,7 @@ def test_a_refused_change_leaves_the_expiry():
 
 
 def test_counter_reads_plain_values_that_are_numbers():
-    """Others are told where they are read; a number that JSON has no form for is one of these."""
+    """Other values, including numbers that JSON cannot represent, get 409 with the path that reads them."""
 
     async def scenario(api: Api) -> None:
         for text, value in ((b"41", 41), (b"-1.5", -1.5), (b"9" * 30, 1e30)):
@@ -123,7 +123,7 @@ def test_counter_reads_plain_values_that_are_numbers():
 
 
 def test_set():
-    """Members as text, some of them, and in pages."""
+    """Members are read as text: all, selected ones, or in pages."""
 
     async def scenario(api: Api) -> None:
         change = {"add": ["apple", "pear", "fig"], "remove": ["fig", "none"]}
@@ -131,24 +131,24 @@ def test_set():
         whole = await api.get("sets/0/a%2Fb")
         assert sorted(whole.pop("members")) == ["apple", "pear"]
         assert whole == {"size": 2, "cursor": None, "expires_at_ms": None}
-        some = await api.get("sets/0/a/b?member=pear&member=fig")
-        assert some == {"members": ["pear"], "expires_at_ms": None}
+        selected = await api.get("sets/0/a/b?member=pear&member=fig")
+        assert selected == {"members": ["pear"], "expires_at_ms": None}
         names = {f"m{number}" for number in range(2500)}
         await api.post("sets/0/many", {"add": sorted(names)})
-        found: list[str] = []
+        listed: list[str] = []
         cursor = "0"
         while cursor is not None:
             page = await api.get(f"sets/0/many?count=500&cursor={cursor}")
-            found += page["members"]
+            listed += page["members"]
             cursor = page["cursor"]
-        assert set(found) == names
+        assert set(listed) == names
         assert page["size"] == 2500
 
     run(scenario)
 
 
 def test_hash():
-    """Fields are set, added to and removed in one request; others stay."""
+    """One request sets, increments and removes fields; the other fields are unchanged."""
 
     async def scenario(api: Api) -> None:
         assert await api.post("hashes/0/ann", {"set": {"name": "Änn", "age": "41", "town": ""}}) == {
@@ -168,8 +168,8 @@ def test_hash():
         assert whole == {"fields": fields, "size": 3, "cursor": None}
         assert list(whole["fields"]) == sorted(fields)
         assert (await api.get("hashes/0/ann?field=age&field=town"))["fields"] == {"age": "42"}
-        half = {"set": {"town": "Ulm"}, "increment": {"name": 1}}
-        assert await api.refused("POST", "hashes/0/ann", half) == (400, "ERR", "unknown")
+        half_valid = {"set": {"town": "Ulm"}, "increment": {"name": 1}}
+        assert await api.refused("POST", "hashes/0/ann", half_valid) == (400, "ERR", "unknown")
         assert (await api.get("hashes/0/ann?field=town"))["fields"] == {"town": "Ulm"}
 
     run(scenario)
@@ -208,20 +208,20 @@ def test_sorted_set():
     run(scenario)
 
 
-def test_bytes_that_are_no_text():
-    """Base64 on all sides; as text such an answer is refused, and nothing is shown in pieces."""
+def test_binary_elements_need_base64():
+    """Base64 works in bodies, queries and responses. A text response is refused rather than sent in part."""
 
-    def code(raw: bytes) -> str:
+    def b64(raw: bytes) -> str:
         return base64.b64encode(raw).decode()
 
     async def scenario(api: Api) -> None:
-        await api.post("sets/0/s?encoding=base64", {"add": [code(BINARY), code(b"text")]})
-        await api.post("hashes/0/h?encoding=base64", {"set": {code(BINARY): code(BINARY)}})
-        await api.post("sorted-sets/0/z?encoding=base64", {"add": {code(BINARY): 1}})
-        assert code(BINARY) in (await api.get("sets/0/s?encoding=base64"))["members"]
-        field = code(BINARY).replace("+", "%2B")
+        await api.post("sets/0/s?encoding=base64", {"add": [b64(BINARY), b64(b"text")]})
+        await api.post("hashes/0/h?encoding=base64", {"set": {b64(BINARY): b64(BINARY)}})
+        await api.post("sorted-sets/0/z?encoding=base64", {"add": {b64(BINARY): 1}})
+        assert b64(BINARY) in (await api.get("sets/0/s?encoding=base64"))["members"]
+        field = b64(BINARY).replace("+", "%2B")
         found = await api.get(f"hashes/0/h?encoding=base64&field={field}")
-        assert found["fields"] == {code(BINARY): code(BINARY)}
+        assert found["fields"] == {b64(BINARY): b64(BINARY)}
         for path in ("sets/0/s", "hashes/0/h", "sorted-sets/0/z"):
             assert await api.refused("GET", path) == (406, "ENCODING", None)
         assert (await api.get("sets/0/s?member=text"))["members"] == ["text"]
@@ -232,7 +232,7 @@ def test_bytes_that_are_no_text():
 
 
 def test_another_type_is_refused():
-    """With the path that the key has; DELETE of a route does not take the keys of another one."""
+    """The response has the path that reads the key. A type's DELETE route does not delete other types."""
 
     async def scenario(api: Api) -> None:
         await api.post("hashes/0/typed", {"set": {"a": "b"}})
@@ -251,8 +251,9 @@ def test_another_type_is_refused():
     run(scenario)
 
 
-def test_routes_of_values_know_collections():
-    """GET names the path that reads one, PUT does not end it, DELETE does, and ``explain`` finds it."""
+def test_value_routes_handle_collections():
+    """GET names the path that reads the collection, PUT is refused, DELETE works, and ``explain`` finds
+    it."""
 
     async def scenario(api: Api) -> None:
         hash_of_one = {"added": 1, "removed": 0, "values": {}}
@@ -262,8 +263,12 @@ def test_routes_of_values_know_collections():
         assert (replica["state"], replica["siblings"], replica["holds"]) == ("stored", 1, "hash")
         await api.post("counters/0/n", {"add": 5})
         await api.put("kv/0/plain", b"5")
-        found = [await api.get(f"kv/0/{key}?explain=1") for key in ("n", "plain", "nothing")]
-        assert [one["replicas"][0]["holds"] for one in found] == ["counter", "string", ""]
+        explanations = [await api.get(f"kv/0/{key}?explain=1") for key in ("n", "plain", "nothing")]
+        assert [explanation["replicas"][0]["holds"] for explanation in explanations] == [
+            "counter",
+            "string",
+            "",
+        ]
         assert (await api.ask("PUT", "kv/0/h")).json()["path"] == "/v1/hashes/0/h"
         assert (await api.ask("DELETE", "hashes/0/h")).status == 204
         await api.put("kv/0/h", b"plain")
@@ -276,8 +281,8 @@ def test_routes_of_values_know_collections():
     run(scenario)
 
 
-def test_plain_writes_without_a_context_end_a_counter():
-    """Beside plain values they would add one; a counter has no siblings."""
+def test_value_writes_without_a_context_replace_a_counter():
+    """On plain values they would add a sibling, but a counter has no siblings."""
 
     async def scenario(api: Api) -> None:
         await api.put("kv/0/n", b"5")
@@ -340,7 +345,7 @@ def test_list():
     run(scenario)
 
 
-def test_a_pop_waits_for_a_push_unless_its_client_has_gone():
+def test_pop_waits_for_a_push_unless_its_client_has_disconnected():
     async def scenario():
         async with serving_node() as port:
             clients = [Client(*await asyncio.open_connection("127.0.0.1", port)) for _ in range(3)]

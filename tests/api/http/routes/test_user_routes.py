@@ -1,4 +1,4 @@
-"""Users over HTTP: secrets are shown once, and an order that makes no sense changes nothing."""
+"""Users over HTTP: secrets are shown once, and an invalid request changes nothing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SECRET = b"correct horse battery"
 HEADERS = {"Authorization": f"Bearer {SECRET.decode()}", "Content-Type": "application/json"}
 
 
-async def order(http: Harness, **members: Any) -> Answer:
+async def post(http: Harness, **members: Any) -> Answer:
     return await http.request("POST", "/v1/users", HEADERS, json.dumps(members).encode())
 
 
@@ -21,32 +21,32 @@ async def users(http: Harness) -> Any:
     return (await http.request("GET", "/v1/users", HEADERS)).json()["users"]
 
 
-def test_password_and_token_are_in_one_answer_only() -> None:
+def test_password_and_token_are_shown_only_once() -> None:
     async def test(http: Harness) -> None:
-        made = (await order(http, action="add", name="ann", read=["a%2Fb*"], new_token=True)).json()
-        assert (made["name"], made["read"], made["has_token"]) == ("ann", ["a%2Fb*"], True)
-        assert {"password", "token"} <= made.keys()
-        (found,) = await users(http)
-        assert not {"password", "token"} & found.keys()
-        status = await http.request("GET", "/v1/users", {"Authorization": f"Bearer {made['token']}"})
+        created = (await post(http, action="add", name="ann", read=["a%2Fb*"], new_token=True)).json()
+        assert (created["name"], created["read"], created["has_token"]) == ("ann", ["a%2Fb*"], True)
+        assert {"password", "token"} <= created.keys()
+        (listed,) = await users(http)
+        assert not {"password", "token"} & listed.keys()
+        status = await http.request("GET", "/v1/users", {"Authorization": f"Bearer {created['token']}"})
         assert status.status == 403
         account = http.logins.users.account("ann")
         assert account is not None
-        assert (account.read, made["password"].encode() in account.password) == ((b"a/b*",), False)
+        assert (account.read, created["password"].encode() in account.password) == ((b"a/b*",), False)
 
     run(test, secret=SECRET)
 
 
-def test_change_leaves_what_it_does_not_name() -> None:
+def test_change_keeps_the_fields_that_it_omits() -> None:
     async def test(http: Harness) -> None:
-        await order(http, action="add", name="ann", password="a good password", read=["a"], write=["b"])
+        await post(http, action="add", name="ann", password="a good password", read=["a"], write=["b"])
         before = http.logins.users.account("ann")
-        assert (await order(http, action="set", name="ann", read=[])).status == 200
+        assert (await post(http, action="set", name="ann", read=[])).status == 200
         after = http.logins.users.account("ann")
         assert before is not None
         assert after is not None
         assert (after.read, after.write, after.password) == ((), (b"b",), before.password)
-        assert (await order(http, action="remove", name="ann")).json() == {"name": "ann", "removed": True}
+        assert (await post(http, action="remove", name="ann")).json() == {"name": "ann", "removed": True}
         assert await users(http) == []
 
     run(test, secret=SECRET)
@@ -67,21 +67,21 @@ def test_change_leaves_what_it_does_not_name() -> None:
         ({"action": "add"}, 400),
     ],
 )
-def test_order_that_makes_no_sense_changes_nothing(members: dict[str, Any], status: int) -> None:
+def test_invalid_request_changes_nothing(members: dict[str, Any], status: int) -> None:
     async def test(http: Harness) -> None:
-        await order(http, action="add", name="ann")
+        await post(http, action="add", name="ann")
         before = await users(http)
-        assert (await order(http, **members)).status == status
+        assert (await post(http, **members)).status == status
         assert await users(http) == before
 
     run(test, secret=SECRET)
 
 
-def test_open_node_has_no_users() -> None:
+def test_node_without_a_secret_refuses_to_add_users() -> None:
     """They would protect nothing there."""
 
     async def test(http: Harness) -> None:
-        answer = await order(http, action="add", name="ann")
+        answer = await post(http, action="add", name="ann")
         assert (answer.status, "--secret-file" in answer.json()["detail"]) == (409, True)
 
     run(test)

@@ -1,4 +1,4 @@
-"""Any process answers for its whole node."""
+"""Any process of a multi-process node responds on behalf of the whole node."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ def serve(cluster: Cluster) -> dict[str, Registry]:
     return registries
 
 
-def test_status_hints_and_repair_are_those_of_all_processes() -> None:
+def test_status_hints_and_repair_cover_all_processes() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             await arrange(cluster, n1=3)
             serve(cluster)
             await cluster.kill("n3")
             await fill(cluster)
-            asked = cluster.node("n1~2")
-            status = await whole_node.status(asked.administration, asked.about)
+            process = cluster.node("n1~2")
+            status = await whole_node.status(process.administration, process.about)
             assert (status["node"], status["processes"], status["keys"]) == ("n1", 3, len(KEYS))
             assert (status["members"], status["live_members"]) == (3, 2)
-            kept = sum(cluster.node(name).hints.statistics().present for name in held(cluster, "n1"))
-            hints = await whole_node.hints(asked.administration)
-            assert kept > asked.hints.statistics().present
-            assert [(owner["owner"], owner["hints"]) for owner in hints["owners"]] == [("n3", kept)]
+            stored = sum(cluster.node(name).hints.statistics().present for name in held(cluster, "n1"))
+            hints = await whole_node.hints(process.administration)
+            assert stored > process.hints.statistics().present
+            assert [(owner["owner"], owner["hints"]) for owner in hints["owners"]] == [("n3", stored)]
             with pytest.raises(Unavailable, match="some hints are still undelivered"):
-                await whole_node.wait_hints(asked.administration, 3000)
+                await whole_node.wait_hints(process.administration, 3000)
             await cluster.restart("n3")
-            assert (await whole_node.wait_hints(asked.administration, 9000))["delivered"] == kept
-            assert (await whole_node.repair(asked.administration, None))["running"]
+            assert (await whole_node.wait_hints(process.administration, 9000))["delivered"] == stored
+            assert (await whole_node.repair(process.administration, None))["running"]
             await cluster.pass_s(2)
-            repaired = await whole_node.repair_status(asked.administration)
+            repaired = await whole_node.repair_status(process.administration)
             assert (repaired["running"], repaired["partitions_done"]) == (False, 2 * 16)
 
     run(scenario())
@@ -64,32 +64,34 @@ def test_metrics_have_a_label_for_the_process(accept: str, read) -> None:
                 assert len({family.name for family in families}) == len(families)
                 samples = [sample for family in families for sample in family.samples]
                 for metric in ("sadik_wait_seconds_count", "python_info"):
-                    assert [it.labels.get("process") for it in samples if it.name == metric] == numbers
+                    assert [
+                        sample.labels.get("process") for sample in samples if sample.name == metric
+                    ] == numbers
 
     run(scenario())
 
 
-def test_a_plan_is_whole_whichever_processes_are_asked() -> None:
-    """Further processes hear no gossip here, as if each request came before it."""
+def test_plan_is_complete_whichever_processes_get_the_requests() -> None:
+    """The extra processes receive no gossip here, as if each request arrived before the gossip."""
 
     async def scenario() -> None:
         async with Cluster(3, spares=2) as cluster:
             await arrange(cluster, n1=3)
             serve(cluster)
-            asked = [cluster.node(name).administration for name in ("n1~2", "n1~3")]
+            administrations = [cluster.node(name).administration for name in ("n1~2", "n1~3")]
             for name in ("n1~2", "n1~3"):
                 cluster.node(name).members.state.merge = lambda data: False
-            for administration, node in zip(asked, ("n2", "n3"), strict=True):
+            for administration, node in zip(administrations, ("n2", "n3"), strict=True):
                 await whole_node.run_at_first_process(
                     administration, "stage", {"action": "join", "node": node}
                 )
             with pytest.raises(InvalidRequest, match=r"stale plan: .* got 9"):
-                await whole_node.run_at_first_process(asked[0], "commit", 9, False, "")
-            layout = await whole_node.run_at_first_process(asked[0], "commit", 3, False, "")
+                await whole_node.run_at_first_process(administrations[0], "commit", 9, False, "")
+            layout = await whole_node.run_at_first_process(administrations[0], "commit", 3, False, "")
             assert [node["node"] for node in layout["nodes"]] == ["n1", "n2", "n3"]
             cluster.crash("n1")
             await cluster.wait_until(lambda: not cluster.sees("n1~2", "n1"))
-            assert (await whole_node.run_at_first_process(asked[0], "members"))["members"][0][
+            assert (await whole_node.run_at_first_process(administrations[0], "members"))["members"][0][
                 "state"
             ] == "suspect"
 
