@@ -1,4 +1,4 @@
-"""Tells the frames of Sadik from those of tests and libraries, whatever the clone's folder is called."""
+"""Distinguishes Sadik's stack frames from those of tests and libraries, whatever the clone is called."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Hostile input: what the product itself has made, changed as breaks parsers; and the frame of its tests.
+"""Mutation fuzzing: mutators for the product's own output, and the harness that runs the cases.
 
-A case is a function of a seeded generator, so that a failure names the seed that repeats it. Each test has a
-few cases in every run, and as many as fit into ``HOSTILE_SECONDS`` (60) by ``make torture``, from
-``HOSTILE_SEED`` on.
+A case is a function of a seeded generator, so a failure names the seed that reproduces it. Each test runs a
+few cases by default. With ``make torture`` it runs as many as fit into ``HOSTILE_SECONDS`` (60), starting at
+``HOSTILE_SEED``.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ import msgspec
 import pytest
 
 REPEATED_BYTES_MAX: Final = 16 << 20
-"""Repeats of repeated items would otherwise fill the memory of the test itself."""
+"""Repeating items that were already repeated would otherwise exhaust the test's own memory."""
 MEMORY_BYTES_MAX: Final = 2 << 30
 CASE_SECONDS_MAX: Final = 20
-"""Processor time of one case; usual ones take less than a tenth of a second."""
+"""CPU time of one case. Typical cases take less than 0.1 s."""
 
 EDGES: Final = sorted(
     {(1 << bits) + by for bits in (0, 7, 8, 15, 16, 31, 32, 48, 63, 64) for by in (-1, 0, 1)}
 )
-"""Lengths, counts and stamps that overflow something, or nearly do."""
+"""Lengths, counts and timestamps at or near an integer overflow."""
 
 lengths: Final = pytest.mark.parametrize(
     "seconds",
@@ -52,10 +52,10 @@ def run_cases(
     few: int,
     address_bytes_max: int = MEMORY_BYTES_MAX,
 ) -> None:
-    """Run a case with ever new seeds for so many seconds, at least ``few`` times.
+    """Run a case with consecutive seeds for ``seconds``, and at least ``few`` times.
 
-    Addresses beyond ``address_bytes_max`` are refused, so a length that is believed without a look at what
-    has come fails as a ``MemoryError``, and so does what is never given back.
+    The address space may grow by at most ``address_bytes_max``. Trusting a length field without checking the
+    received data therefore raises ``MemoryError``, and so does a memory leak.
     """
     first = int(os.environ.get("HOSTILE_SEED", "0"))
     began, count = time.monotonic(), 0
@@ -87,45 +87,51 @@ def _address_space() -> int:
 
 
 def changed(rng: random.Random, data: bytes, others: Sequence[bytes] = ()) -> bytes:
-    """Valid bytes with one to three changes; those of MessagePack and JSON are also changed by their values.
+    """Apply one to three mutations to valid bytes. MessagePack and JSON are also mutated structurally.
 
     Args:
-        others: Parts of these may come in.
+        others: Inputs from which parts may be spliced in.
     """
     for _ in range(rng.choice((1, 1, 2, 3))):
-        data = (_revalued if rng.random() < 0.5 else _damaged)(rng, data, others)
+        data = (_mutate_document if rng.random() < 0.5 else _mutate_bytes)(rng, data, others)
     return data
 
 
-def _damaged(rng: random.Random, data: bytes, others: Sequence[bytes]) -> bytes:
-    """Some bytes flipped, gone, repeated, from elsewhere, or a number at its edge."""
+def _mutate_bytes(rng: random.Random, data: bytes, others: Sequence[bytes]) -> bytes:
+    """Flip, delete, repeat or splice in some bytes, or overwrite them with a boundary value."""
     if not data:
         return rng.randbytes(rng.randrange(20))
-    at = rng.randrange(len(data))
-    stop = at + rng.choice((1, 2, 4, 8, 16, rng.randrange(1, 400)))
+    offset = rng.randrange(len(data))
+    stop = offset + rng.choice((1, 2, 4, 8, 16, rng.randrange(1, 400)))
     match rng.randrange(20):
         case 0:
             # Deeper than any parser's stack.
-            return data[:at] + rng.choice((b"[", b'{"a":', b"\x91", b"(", b"*1\r\n")) * 10_000 + data[at:]
+            return (
+                data[:offset]
+                + rng.choice((b"[", b'{"a":', b"\x91", b"(", b"*1\r\n")) * 10_000
+                + data[offset:]
+            )
         case 1 | 2 | 3 | 4 | 5:
-            return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
+            return data[:offset] + bytes([data[offset] ^ 1 << rng.randrange(8)]) + data[offset + 1 :]
         case 6 | 7 | 8:
-            return data[:at] if rng.random() < 0.5 else data[:at] + data[stop:]
+            return data[:offset] if rng.random() < 0.5 else data[:offset] + data[stop:]
         case 9 | 10:
-            return data[:stop] + data[at:]
+            return data[:stop] + data[offset:]
         case 11 | 12 | 13:
             other = rng.choice(others) if others else data
             start = rng.randrange(len(other) + 1)
-            return data[:at] + other[start : start + stop - at] + data[stop:]
+            return data[:offset] + other[start : start + stop - offset] + data[stop:]
         case _:
             size = rng.choice((1, 2, 4, 8))
-            at -= at % size if rng.random() < 0.5 else 0
+            offset -= offset % size if rng.random() < 0.5 else 0
             number = rng.choice(EDGES) % (1 << 8 * size)
-            return data[:at] + number.to_bytes(size, rng.choice(("little", "big"))) + data[at + size :]
+            return (
+                data[:offset] + number.to_bytes(size, rng.choice(("little", "big"))) + data[offset + size :]
+            )
 
 
-def _revalued(rng: random.Random, data: bytes, others: Sequence[bytes]) -> bytes:
-    """A document of MessagePack or JSON with one other value; anything else is damaged."""
+def _mutate_document(rng: random.Random, data: bytes, others: Sequence[bytes]) -> bytes:
+    """Change one value of a MessagePack or JSON document. Other input gets a byte-level mutation."""
     for format in (msgspec.json, msgspec.msgpack):
         try:
             document = format.decode(data)
@@ -136,24 +142,24 @@ def _revalued(rng: random.Random, data: bytes, others: Sequence[bytes]) -> bytes
                 return format.encode(_with_other_value(rng, document, others))
             except (OverflowError, msgspec.MsgspecError, TypeError):
                 continue
-    return _damaged(rng, data, others)
+    return _mutate_bytes(rng, data, others)
 
 
 def _with_other_value(rng: random.Random, value: Any, others: Sequence[bytes]) -> Any:
-    """A list or map with one value below it changed, removed or repeated; any other value changed itself."""
+    """Change, remove or repeat one value nested in a list or map. Change any other value itself."""
     if isinstance(value, list) and value:
-        at = rng.randrange(len(value))
+        index = rng.randrange(len(value))
         match rng.randrange(12):
             case 0:
-                return value[:at] + value[at + 1 :]
+                return value[:index] + value[index + 1 :]
             case 1:
-                times_max = max(2, REPEATED_BYTES_MAX // len(repr(value[at:])))
-                return value[:at] + value[at:] * min(rng.choice((2, 2, 1000)), times_max)
+                times_max = max(2, REPEATED_BYTES_MAX // len(repr(value[index:])))
+                return value[:index] + value[index:] * min(rng.choice((2, 2, 1000)), times_max)
             case _:
-                return [*value[:at], _with_other_value(rng, value[at], others), *value[at + 1 :]]
+                return [*value[:index], _with_other_value(rng, value[index], others), *value[index + 1 :]]
     if isinstance(value, dict) and value:
         key = rng.choice(list(value))
-        rest = {name: one for name, one in value.items() if name != key}
+        rest = {name: other_value for name, other_value in value.items() if name != key}
         if rng.random() < 0.1:
             return rest
         if rng.random() < 0.1:
@@ -164,7 +170,7 @@ def _with_other_value(rng: random.Random, value: Any, others: Sequence[bytes]) -
     if isinstance(value, bytes):
         return changed(rng, value, others)
     if isinstance(value, str):
-        text = _damaged(rng, value.encode(errors="surrogateescape"), others)
+        text = _mutate_bytes(rng, value.encode(errors="surrogateescape"), others)
         return text.decode(errors="replace") if rng.random() < 0.9 else value * rng.choice((2, 100))
     if isinstance(value, int | float):
         return rng.choice((value + 1, value - 1, -value, rng.choice(EDGES[:-2]), -rng.choice(EDGES[:-5])))
@@ -187,10 +193,10 @@ class LoggedErrors(logging.Handler):
 @contextmanager
 def no_logged_errors() -> Iterator[None]:
     """Fail if a node logs an error within the block."""
-    faults, log = LoggedErrors(), logging.getLogger("sadik")
-    log.addHandler(faults)
+    errors, log = LoggedErrors(), logging.getLogger("sadik")
+    log.addHandler(errors)
     try:
         yield
     finally:
-        log.removeHandler(faults)
-    assert not faults.found, faults.found[0]
+        log.removeHandler(errors)
+    assert not errors.found, errors.found[0]

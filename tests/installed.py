@@ -1,4 +1,4 @@
-"""Lets a test install parts as a package does, without pip."""
+"""Lets a test install plugins through entry points, as a package does, but without pip."""
 
 from __future__ import annotations
 

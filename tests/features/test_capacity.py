@@ -1,4 +1,4 @@
-"""A move or a conversion that would not fit is refused before it begins."""
+"""A rebalancing or a conversion that would exceed a node's capacity is refused before it begins."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.node.cluster import run
 KEYS, RECORD_BYTES, MIB, LIMIT = 400, 110, 1 << 20, 64 << 20
 
 
-def leave_room(node, what, records):
+def set_free_capacity(node, what, records):
     size = records * RECORD_BYTES
     if what == "memory":
         node.store.memory.note(LIMIT - int(memory_for("log", records, size)), LIMIT)
@@ -31,44 +31,44 @@ async def write(nodes):
     await nodes.wait_until(nodes.equal)
 
 
-@pytest.mark.parametrize("what", ["memory", "disk"])
-def test_the_plan_names_a_node_without_room_and_only_force_commits_it(what):
+@pytest.mark.parametrize("resource", ["memory", "disk"])
+def test_the_plan_names_a_node_without_capacity_and_only_force_commits_it(resource):
     async def scenario():
         async with serving(4, "plain") as nodes:
             await write(nodes)
             administration = nodes.node("n1").administration
             # Each node gets the last quarter of the keys.
-            leave_room(nodes.node("n2"), what, KEYS // 5)
-            leave_room(nodes.node("n3"), what, KEYS // 2)
+            set_free_capacity(nodes.node("n2"), resource, KEYS // 5)
+            set_free_capacity(nodes.node("n3"), resource, KEYS // 2)
             plan = await administration.stage({"action": "leave", "node": "n4"})
             assert [warning[:18] for warning in plan["warnings"]] == ["node n2 would need"]
-            with pytest.raises(InvalidRequest, match=f"node n2 would need .* {what}"):
+            with pytest.raises(InvalidRequest, match=f"node n2 would need .* {resource}"):
                 await administration.commit(plan["version"], force=False)
             assert (await administration.commit(plan["version"], force=True))["version"] == plan["version"]
 
     run(scenario())
 
 
-@pytest.mark.parametrize("what", ["memory", "disk"])
-def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
+@pytest.mark.parametrize("resource", ["memory", "disk"])
+def test_a_conversion_without_capacity_leaves_the_bucket_unchanged(resource):
     async def scenario():
         async with serving(2, "plain") as nodes:
             await write(nodes)
             caller = nodes.caller("n2")
-            leave_room(nodes.node("n1"), what, 3 * KEYS // 4)
+            set_free_capacity(nodes.node("n1"), resource, 3 * KEYS // 4)
             text = (await set_properties(caller, together=True)).text
-            assert ("node n1 would need" in text, what in text, text.endswith("nothing was done")) == (
+            assert ("node n1 would need" in text, resource in text, text.endswith("nothing was done")) == (
                 True,
             ) * 3
             assert await caller("DEL", *(f"k{number}" for number in range(KEYS // 2))) == KEYS // 2
-            leave_room(nodes.node("n1"), what, 2 * KEYS)
+            set_free_capacity(nodes.node("n1"), resource, 2 * KEYS)
             assert (await set_properties(caller, together=True))["together"]
             assert await caller("DBSIZE") == KEYS // 2
 
     run(scenario())
 
 
-def test_a_full_node_that_gets_nothing_blocks_no_move_and_processes_share_their_room():
+def test_only_receiving_nodes_need_capacity_and_their_processes_share_it():
     full = Usage(NodeCapacity("log", 2 * LIMIT, LIMIT, 0), Amount(100, 1000))
     new = Usage(NodeCapacity("log", 0, LIMIT, 500), Amount(0, 0))
     layout = layout_of(nodes_of(1))
@@ -93,7 +93,7 @@ def test_a_full_node_that_gets_nothing_blocks_no_move_and_processes_share_their_
         ("memory", 25_000, 26.7, 41.6),
     ],
 )
-def test_the_estimate_covers_what_real_nodes_took(engine, records, size_mib, taken_mib):
+def test_the_estimate_covers_the_memory_that_real_nodes_used(engine, records, size_mib, taken_mib):
     """Each row is the peak growth of a real node while one of four nodes left."""
 
     def shortage(free_mib):
@@ -105,8 +105,8 @@ def test_the_estimate_covers_what_real_nodes_took(engine, records, size_mib, tak
     assert shortage(1.1 * taken_mib + 16) == ""
 
 
-@pytest.mark.parametrize("what", ["memory", "disk"])
-def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
+@pytest.mark.parametrize("resource", ["memory", "disk"])
+def test_n_is_not_raised_without_capacity_at_the_new_replicas(resource):
     async def scenario():
         async with serving(4, "plain") as nodes:
             await write(nodes)
@@ -114,18 +114,18 @@ def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
             await caller("SELECT", 1)
             await caller.pipeline([["SET", f"k{number}", "v"] for number in range(4 * KEYS)])
             await caller("SELECT", 0)
-            leave_room(nodes.node("n1"), what, KEYS // 5)
+            set_free_capacity(nodes.node("n1"), resource, KEYS // 5)
             text = (await set_properties(caller, n=4)).text
-            assert ("cannot set n=4: node n1 would need" in text, what in text) == (True, True)
+            assert ("cannot set n=4: node n1 would need" in text, resource in text) == (True, True)
             assert nodes.node("n2").buckets.get(b"0").properties.n == 3
             # This is enough for the last quarter of this bucket, but not of both.
-            leave_room(nodes.node("n1"), what, KEYS)
+            set_free_capacity(nodes.node("n1"), resource, KEYS)
             assert (await set_properties(caller, n=4))["n"] == 4
 
     run(scenario())
 
 
-def test_a_bucket_that_is_together_counts_in_full_for_its_new_replica_only():
+def test_a_single_partition_bucket_counts_in_full_for_its_new_replica_only():
     async def scenario():
         async with serving(4, "plain") as nodes:
             partition = (await set_properties(nodes.caller("n1"), together=True))["partition"]
@@ -133,7 +133,7 @@ def test_a_bucket_that_is_together_counts_in_full_for_its_new_replica_only():
             replicas = nodes.node("n1").members.view.owners(partition, 3)
             (new,) = {*nodes.names} - {*replicas}
             for name in nodes.names:
-                leave_room(nodes.node(name), "memory", 3 * KEYS // 4 if name == new else 1)
+                set_free_capacity(nodes.node(name), "memory", 3 * KEYS // 4 if name == new else 1)
             plan = await nodes.node("n1").administration.stage({"action": "leave", "node": replicas[0]})
             assert [warning[:18] for warning in plan["warnings"]] == [f"node {new} would need"]
 

@@ -1,4 +1,4 @@
-"""Nodes and strategies for the tests of rings, and the partitions that move between two rings."""
+"""Nodes and strategies for the ring tests, and the partitions that change owner between two rings."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ def owner_names(ring: Ring) -> list[str]:
 
 
 def moved(before: Ring, after: Ring) -> list[tuple[str, str]]:
-    """(old owner, new owner) of each partition that changed hands; both rings have the same partitions."""
+    """Return (old owner, new owner) for each reassigned partition. Both rings have the same partitions."""
     pairs = zip(owner_names(before), owner_names(after), strict=True)
     return [(old, new) for old, new in pairs if old != new]

@@ -1,4 +1,4 @@
-"""Installed hashes: their names, their labels, and the trial at their loading."""
+"""Installed hash functions: their names, their labels, and the self-test when they are loaded."""
 
 from __future__ import annotations
 
@@ -52,17 +52,17 @@ def test_blake3_is_left_to_the_kernels_and_keeps_its_label():
 
 
 def test_label_of_sha256_never_changes():
-    """Birth records have it."""
-    found = address_hash("sha256")
-    assert found.label == "sha256-128@ea273b0b"
-    assert found.hasher(b"abc").hex().startswith("ba7816bf8f01cfea414140de5dae2223")
-    assert hash_with(found.label) == found
+    """The label is stored in identity records."""
+    function = address_hash("sha256")
+    assert function.label == "sha256-128@ea273b0b"
+    assert function.hasher(b"abc").hex().startswith("ba7816bf8f01cfea414140de5dae2223")
+    assert hash_with(function.label) == function
 
 
-def test_hash_of_a_package_serves_nodes_and_rings(tmp_path):
+def test_hash_from_a_package_works_for_nodes_and_rings(tmp_path):
     with mine(tmp_path, "sha1", "my-128"):
-        found = address_hash("my-128")
-        assert (found.hasher(b"a"), name_in(found.label)) == (sha1(b"a"), "my-128")
+        function = address_hash("my-128")
+        assert (function.hasher(b"a"), name_in(function.label)) == (sha1(b"a"), "my-128")
         assert "my-128" in HASHES
         assert hash_function("my-128").digest(bytearray(b"a")) == sha1(b"a")[:16]
         assert Ring.from_nodes(["a"], function=hash_function("my-128")).preference_list(b"k", 1) == ("a",)
@@ -87,11 +87,11 @@ def test_function_that_has_changed_under_its_name_is_refused(tmp_path):
         ("os", "failed: TypeError"),
     ],
 )
-def test_function_that_is_no_hash_is_refused_before_it_places_a_key(tmp_path, function, reason):
+def test_invalid_hash_function_is_refused_before_it_places_a_key(tmp_path, function, reason):
     with mine(tmp_path, function), pytest.raises(InvalidRequest, match=f"hash function 'mine' {reason}"):
         address_hash("mine")
 
 
-def test_unknown_name_gets_the_list_of_those_installed():
+def test_error_for_an_unknown_name_lists_the_installed_hashes():
     with pytest.raises(InvalidRequest, match=r"unknown hash 'md5'; available: .*blake3, sha256"):
         config.build({"hash": "md5"})

@@ -1,4 +1,4 @@
-"""The hash interface: every hash keeps its promises, and no name ever changes its meaning."""
+"""Every hash function implements the hash interface, and a name always means the same function."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def integers(*values: int) -> array.array[int]:
     return array.array("q", values)
 
 
-def test_hash_never_changes_its_meaning(function: HashFunction) -> None:
+def test_digest_matches_its_pinned_value(function: HashFunction) -> None:
     assert function.digest(b"sadik").hex() == PINNED[function.name]
 
 
-def test_batch_is_the_single_digest_of_each_slice(function: HashFunction) -> None:
+def test_batch_hashing_equals_hashing_each_slice(function: HashFunction) -> None:
     out = bytearray(48)
     function.hash_many(3, b"the quick brown fox", integers(0, 4, 4), integers(3, 5, 0), out)
     assert bytes(out) == b"".join(function.digest(part) for part in (b"the", b"quick", b""))
@@ -67,7 +67,7 @@ def test_names_are_those_of_the_registry() -> None:
     assert next(iter(HASHES)) == "blake3"
 
 
-def test_unknown_hash_is_refused_with_the_names_there_are() -> None:
+def test_error_for_an_unknown_hash_lists_the_available_ones() -> None:
     with pytest.raises(InvalidRequest, match="blake2b-128"):
         hash_function("crc32")
 

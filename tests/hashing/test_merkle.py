@@ -1,4 +1,4 @@
-"""Merkle trees as the exchange uses them: local differences, leaf ranges, and a descent against a peer."""
+"""Merkle trees as anti-entropy uses them: local differences, leaf ranges, and a descent against a peer."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ def random_items(count: int, seed: int) -> dict[bytes, int]:
 
 def tree_of(items: dict[bytes, int], leaf_bits: int = 10, skip_bits: int = 64) -> MerkleTree:
     tree = MerkleTree(leaf_bits, skip_bits)
-    for digest, mark in items.items():
-        tree.update(digest, 0, mark)
+    for digest, item_fingerprint in items.items():
+        tree.update(digest, 0, item_fingerprint)
     return tree
 
 
 def descend(ours: MerkleTree, theirs: MerkleTree, nodes_max: int = 1024) -> tuple[Descent, int]:
-    """Run a descent to its end; also the number of round trips."""
+    """Run a descent to its end. Return it and the number of round trips."""
     descent, trips = Descent(ours, nodes_max=nodes_max), 0
     while descent.wanted:
         descent.on_answer(theirs.children(descent.level, descent.wanted))
@@ -32,7 +32,7 @@ def descend(ours: MerkleTree, theirs: MerkleTree, nodes_max: int = 1024) -> tupl
 
 @pytest.mark.parametrize("leaf_bits", [1, 5, 6, 10, 15])
 def test_descent_finds_what_a_local_comparison_finds(leaf_bits: int) -> None:
-    """Levels over the wire lead to the same leaves as looking at both trees."""
+    """Exchanging one level at a time finds the same leaves as comparing both trees locally."""
     items = random_items(2000, seed=leaf_bits)
     ours, theirs = tree_of(items, leaf_bits), tree_of(items, leaf_bits)
     changed = sorted(items)[::200]
@@ -45,13 +45,13 @@ def test_descent_finds_what_a_local_comparison_finds(leaf_bits: int) -> None:
 
 
 def test_descent_between_equal_trees_ends_after_one_answer() -> None:
-    """Idle exchange costs one small message each way."""
+    """An exchange without differences costs one small message each way."""
     items = random_items(100, seed=1)
     descent, trips = descend(tree_of(items), tree_of(dict(reversed(items.items()))))
     assert (descent.leaves, trips) == ([], 1)
 
 
-def test_descent_is_bounded_and_says_so() -> None:
+def test_descent_is_bounded_and_reports_truncation() -> None:
     """A replica that lost everything differs everywhere: the rest waits for the next exchange."""
     ours, theirs = tree_of(random_items(5000, seed=2)), MerkleTree()
     descent, _ = descend(ours, theirs, nodes_max=8)
@@ -86,15 +86,14 @@ def test_leaf_range_holds_exactly_the_digests_of_the_leaf() -> None:
             tree.leaf_range(leaf, prefix)
 
 
-def test_differences_of_foreign_shapes_are_refused() -> None:
+def test_trees_of_different_shapes_cannot_be_compared() -> None:
     with pytest.raises(ValueError, match="cannot be compared"):
         MerkleTree(10).differences(MerkleTree(11))
 
 
-def test_fingerprints_tell_keys_of_one_value_apart():
-    """Cause: a leaf is a sum, so keys of equal fingerprints in one leaf were the same to it. Cure: they are
-    made of key and value.
-    """
+def test_fingerprints_distinguish_keys_with_the_same_value():
+    """A leaf is a sum, so it cannot distinguish keys with equal fingerprints. A fingerprint therefore covers
+    both key and value."""
     first, second = (bytes(15) + bytes((last,)) for last in range(2))
     ours, theirs = MerkleTree(), MerkleTree()
     assert ours.leaf_of(first) == ours.leaf_of(second)

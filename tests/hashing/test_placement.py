@@ -1,4 +1,4 @@
-"""Strategies that give tokens to nodes: what each promises when nodes come and go."""
+"""Token assignment strategies, and what each guarantees when nodes join and leave."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_ring_does_not_depend_on_the_order_nodes_were_learned_in(
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES.values(), ids=STRATEGIES)
-def test_seed_and_hash_give_other_rings(strategy: RandomTokens | EqualPartitions) -> None:
+def test_another_seed_or_hash_gives_another_ring(strategy: RandomTokens | EqualPartitions) -> None:
     ring = Ring.build(NAMES, strategy)
     other = Ring.build(NAMES, strategy, function=hash_function("blake2b-128"))
     assert owner_names(ring) != owner_names(other)
@@ -42,7 +42,7 @@ def test_seed_and_hash_give_other_rings(strategy: RandomTokens | EqualPartitions
 
 
 @pytest.mark.parametrize("weight", [2, 5])
-def test_weight_gives_a_part_in_proportion(weight: int) -> None:
+def test_share_is_proportional_to_weight(weight: int) -> None:
     """Dynamo 4.2: the number of virtual nodes follows from capacity."""
     nodes = [Node("big", weight=weight), *(Node(name) for name in NAMES)]
     for strategy, tolerance in ((RandomTokens(512), 0.15), (EqualPartitions(4096), 0.01)):
@@ -59,7 +59,7 @@ def test_node_of_weight_zero_owns_nothing(strategy: RandomTokens | EqualPartitio
     assert "draining" not in ring.preference_list(b"key", 20)
 
 
-def test_random_tokens_stay_where_they_are_when_others_come_and_go() -> None:
+def test_random_tokens_are_stable_when_other_nodes_join_and_leave() -> None:
     ring = Ring.from_nodes(NAMES, vnodes=16)
     assert set(ring.tokens.tolist()) < set(ring.join("late").tokens.tolist())
     back = ring.join("late").leave("late")
@@ -68,7 +68,7 @@ def test_random_tokens_stay_where_they_are_when_others_come_and_go() -> None:
 
 
 class FewTokens:
-    """A hash with sixteen tokens, so that nodes draw the same ones."""
+    """A hash with only sixteen possible tokens, so that the nodes' tokens collide."""
 
     name = "few"
 
@@ -80,12 +80,12 @@ class FewTokens:
             out[16 * i : 16 * i + 16] = self.digest(data[start : start + length])
 
 
-def test_token_drawn_twice_belongs_to_the_first_by_name() -> None:
+def test_colliding_token_belongs_to_the_first_node_by_name() -> None:
     """The ring must be the same wherever it is computed, however unlikely the case."""
-    one = Ring.from_nodes(["b", "a"], vnodes=16, function=FewTokens())
-    two = Ring.from_nodes(["a", "b"], vnodes=16, function=FewTokens())
-    assert len(one.tokens) == 16
-    assert set(owner_names(one)) == set(owner_names(two)) == {"a"}
+    ring = Ring.from_nodes(["b", "a"], vnodes=16, function=FewTokens())
+    reordered = Ring.from_nodes(["a", "b"], vnodes=16, function=FewTokens())
+    assert len(ring.tokens) == 16
+    assert set(owner_names(ring)) == set(owner_names(reordered)) == {"a"}
 
 
 @given(
@@ -95,10 +95,10 @@ def test_token_drawn_twice_belongs_to_the_first_by_name() -> None:
     changes=st.lists(st.integers(-20, 20), max_size=6),
 )
 @settings(max_examples=40)
-def test_equal_partitions_keep_their_property_through_any_changes(
+def test_equal_partitions_stay_balanced_through_any_joins_and_leaves(
     count: int, bits: int, seed: bytes, changes: list[int]
 ) -> None:
-    """Dynamo 6.2, strategy 3: Q/S tokens per node after every join and leave, and no move without need."""
+    """Dynamo 6.2, strategy 3: Q/S tokens per node after every join and leave, and minimal reassignment."""
     partitions = 1 << bits
     ring = Ring.partitioned([f"n{index}" for index in range(count)], partitions, seed=seed)
     for step, change in enumerate([0, *changes]):
@@ -113,14 +113,14 @@ def test_equal_partitions_keep_their_property_through_any_changes(
         assert len(counts) == len(ring.nodes)
         joined = {node.name for node in ring.nodes} - {node.name for node in before.nodes}
         left = {node.name for node in before.nodes} - {node.name for node in ring.nodes}
-        held = Counter(owner_names(before))
-        moves = moved(before, ring)
+        counts_before = Counter(owner_names(before))
+        reassigned = moved(before, ring)
         if joined:
-            assert len(moves) == share
-            assert {new for _, new in moves} == joined
+            assert len(reassigned) == share
+            assert {new for _, new in reassigned} == joined
         if left:
-            assert len(moves) == sum(held[name] for name in left)
-            assert {old for old, _ in moves} == left
+            assert len(reassigned) == sum(counts_before[name] for name in left)
+            assert {old for old, _ in reassigned} == left
 
 
 def test_partitions_are_equal_ranges_of_the_token_space() -> None:

@@ -1,4 +1,4 @@
-"""Ranges held, moves and spread, against the plain meaning: which node is in which key's list."""
+"""Held ranges, range transfers and replica spread, checked against the keys' preference lists."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_range_is_open_at_its_start_and_may_wrap(start: int, end: int, token: in
 
 @given(count=st.integers(1, 6), n=st.integers(1, 4), strategy=st.sampled_from(SMALL), token=strategies.tokens)
 @settings(max_examples=60)
-def test_ranges_held_are_those_whose_list_names_the_node(
+def test_a_node_holds_exactly_the_ranges_whose_preference_list_contains_it(
     count: int, n: int, strategy: RandomTokens | EqualPartitions, token: int
 ) -> None:
     ring = Ring.build([f"n{index}" for index in range(count)], strategy)
@@ -59,18 +59,18 @@ def test_moves_turn_the_old_holders_into_the_new(
     ends = [*before.ends.tolist(), *after.ends.tolist()]
     for probe in [token, *ends, *((end + 1) % 2**64 for end in ends)]:
         old, new = holders(before, probe, n), holders(after, probe, n)
-        found = [move for move in changes if move.range.covers(probe)]
+        covering = [move for move in changes if move.range.covers(probe)]
         if old == new:
-            assert not found
+            assert not covering
         else:
-            (move,) = found
+            (move,) = covering
             assert set(move.givers) == old - new
             assert set(move.keepers) == old & new
             assert set(move.takers) == new - old
     assert moves(before, before, n) == []
 
 
-def test_spread_tells_what_could_not_be_met() -> None:
+def test_spread_reports_the_achieved_number_of_nodes_hosts_and_zones() -> None:
     nodes = [Node("a", "h1", "z1"), Node("b", "h1", "z1"), Node("c", "h2", "z1"), Node("d", "h3", "z2")]
     ring = Ring.from_nodes(nodes, vnodes=8)
     assert spread(ring, 2) == (2, 2, 2)
@@ -79,7 +79,7 @@ def test_spread_tells_what_could_not_be_met() -> None:
     assert spread(ring, 9) == (4, 3, 2)
 
 
-def test_unnamed_hosts_are_hosts_of_their_own() -> None:
-    """Even beside a host that is called like a node."""
+def test_each_node_without_a_host_counts_as_a_separate_host() -> None:
+    """This holds even if another host has the same name as that node."""
     ring = Ring.from_nodes([Node("a"), Node("b", host="a"), Node("c", host="a")], vnodes=8)
     assert spread(ring, 2).hosts == 2

@@ -48,7 +48,7 @@ def test_a_wrong_weight_is_refused(build, weight):
         build({"a": 1, "b": weight})
 
 
-def test_text_stands_for_its_utf8():
+def test_str_is_treated_as_its_utf8_encoding():
     encoded = [key.encode() for key in KEYS]
     for look_up in RING.token, RING.owner, lambda key: RING.preference_list(key, 2):
         assert [*map(look_up, KEYS)] == [*map(look_up, encoded)] == [*map(look_up, map(memoryview, encoded))]
@@ -112,7 +112,7 @@ def test_values_equal_their_copies(duplicate):
         assert duplicate(value) == value
 
 
-def test_numpy_keeps_clocks_whole():
+def test_numpy_treats_a_clock_as_a_single_object():
     clocks = [native.VectorClock({"a": 1}), native.VectorClock({"b": 1})]
     assert np.array(clocks).tolist() == clocks
 

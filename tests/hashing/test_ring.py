@@ -1,4 +1,4 @@
-"""Rings with names: standalone use, and what each strategy promises when nodes come and go."""
+"""Rings of named nodes: standalone use, and what each strategy guarantees when nodes join and leave."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def strategy(request: pytest.FixtureRequest) -> RandomTokens | EqualPartitions:
 
 
 def test_hashing_imports_no_server_code() -> None:
-    """The ring is a library of its own."""
+    """The ring is usable as a standalone library."""
     code = (
         "import sys, sadik.hashing as hashing; [getattr(hashing, name) for name in hashing.__all__]; "
         "sys.exit(any(name in sys.modules for name in ('asyncio', 'aiohttp', 'uvloop')))"
@@ -27,8 +27,8 @@ def test_hashing_imports_no_server_code() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=30)
 
 
-def test_list_of_a_key_never_changes() -> None:
-    """Every node and every version must compute the same ring, or they look for a key in different places."""
+def test_preference_list_of_a_key_never_changes() -> None:
+    """Every node and every version must compute the same ring, or they look for a key on different nodes."""
     ring = Ring.from_nodes(["amber", "birch", "cedar", "dogwood"], vnodes=8, seed=b"s")
     assert [hex(token) for token in ring.tokens[:3].tolist()] == [
         "0x33c4b050accb921",
@@ -54,7 +54,7 @@ def test_list_of_a_key_never_changes() -> None:
     ]
 
 
-def test_owner_is_the_first_of_the_list(strategy: RandomTokens | EqualPartitions) -> None:
+def test_owner_is_the_first_of_the_preference_list(strategy: RandomTokens | EqualPartitions) -> None:
     ring = Ring.build(NAMES, strategy)
     for number in range(50):
         key = b"key %d" % number
@@ -89,8 +89,8 @@ def test_joining_again_with_another_weight_changes_the_share() -> None:
     assert {new for _, new in moved(ring, grown)} == {NAMES[0]}
 
 
-def test_tokens_given_stay_exact() -> None:
-    """Through float64, which has 53 bits, these would be one token."""
+def test_given_tokens_keep_all_64_bits() -> None:
+    """Converted to float64, which has 53 bits of precision, the last two would be one token."""
     last = 2**64 - 1
     ring = Ring(["a", "b", "c"], [5, last - 1, last], [0, 1, 2])
     assert ring.tokens.tolist() == [5, last - 1, last]
@@ -99,7 +99,7 @@ def test_tokens_given_stay_exact() -> None:
     assert same.tokens.tolist() == [5, last - 1, last]
 
 
-def test_ring_and_the_arrays_it_was_made_of_are_apart() -> None:
+def test_ring_copies_its_input_arrays_and_is_read_only() -> None:
     tokens = np.array([5, 9], dtype=np.uint64)
     ring = Ring(["a", "b"], tokens, [0, 1])
     tokens[1] = 6

@@ -1,4 +1,4 @@
-"""Batches as the tests of several kernels need them: filled, linked, and laid open."""
+"""Helpers that fill, link and inspect batches for the tests of several kernels."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from sadik.errors import SadikError
 from sadik.kernels.native import digest
 
-# Columns of operations, and those that a linked batch has besides.
+# The columns of the operations, and the additional columns of a linked batch.
 FILLED = {
     "kinds": "B",
     "digests": "16s",
@@ -57,7 +57,7 @@ operations = st.builds(
 
 
 def batch_class(twin: Any) -> Any:
-    """The ``Batch`` that a kernel, or its twin, works on."""
+    """The ``Batch`` class that belongs to a kernel or to its reference implementation."""
     return importlib.import_module(f"{twin.__name__.rpartition('.')[0]}.batch").Batch
 
 
@@ -80,7 +80,7 @@ def operation_of(batch: Any, index: int) -> tuple[int, bytes, bytes, int]:
 
 def items_of(column: Any, code: str, count: int) -> list[Any]:
     size = struct.calcsize(f"={code}")
-    return [one for (one,) in struct.iter_unpack(f"={code}", bytes(column[: size * count]))]
+    return [value for (value,) in struct.iter_unpack(f"={code}", bytes(column[: size * count]))]
 
 
 def int32(numbers: Sequence[int]) -> bytes:
@@ -105,7 +105,7 @@ def values_of(batch: Any) -> list[bytes]:
 
 
 def shown(batch: Any) -> dict[str, Any]:
-    """All of a linked batch, to be compared with that of another twin."""
+    """The whole state of a linked batch, for comparing the native and the reference implementation."""
     columns = {name: items_of(getattr(batch, name), code, batch.count) for name, code in LINKED.items()}
     return columns | {
         "names": [batch.name(i) for i in range(batch.count)],
@@ -128,7 +128,7 @@ def outcome(call: Callable[[], Any]) -> Any:
         return type(error)
 
 
-# (kind, status, value's start, its length) of operations that were done somehow.
+# (kind, status, value start, value length) of completed operations, valid or not.
 answers = st.lists(
     st.tuples(
         st.sampled_from([0, 0, 1, 1, 2]),
@@ -141,7 +141,7 @@ answers = st.lists(
 
 
 def answered(twin: Any, items: Sequence[tuple[int, int, int, int]], values: bytes) -> Any:
-    """A batch with these answers, right or wrong."""
+    """A batch with these results, valid or not."""
     batch = filled(twin, [Operation(b"k")] * len(items))
     batch.kinds[: len(items)] = bytes(item[0] for item in items)
     batch.commands[: 4 * len(items)] = int32([256 | item[0] for item in items])

@@ -1,4 +1,4 @@
-"""A conversion driver with a real bucket registry. Its members are scripted, and log what they are asked."""
+"""A conversion driver with a real bucket registry, and scripted members that log each request."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def fail():
 
 
 class Members:
-    """Everything around the driver on n1.
+    """The driver on n1, and fakes of all its collaborators.
 
     Attributes:
         events: Steps in upper case. Announced phases and other calls are in lower case.
         hooks: By event, the functions to call at its next occurrences.
-        told: The recipients of the last announcement.
+        recipients: The nodes that received the last announcement.
     """
 
     node = "n1"

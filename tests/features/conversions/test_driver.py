@@ -1,4 +1,4 @@
-"""The driver switches a bucket only after all members have confirmed each phase, and recovers from any."""
+"""The driver switches a bucket only after all members confirm each phase, and can recover in any phase."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.features.conversions.scripted_members import NODES, TAGS, Members, fa
 from tests.network import in_virtual_time
 from tests.node.store import BUCKET
 
-EXACT = BucketProperties(consistent=True)
+STRONG = BucketProperties(consistent=True)
 COPY = "hold copying STAGE COPY copying CATCH_UP hold paused paused SEAL FINISH PREPARE switched over"
 EMPTY = "hold paused paused prepared"
 STEPS = ["copying", "STAGE", "COPY", "CATCH_UP", "paused", "SEAL", "FINISH", "PREPARE"]
 
 
-@pytest.mark.parametrize(("target", "trace", "flushed_at"), [(TAGS, COPY, 9), (EXACT, f"{COPY} open", 0)])
+@pytest.mark.parametrize(("target", "trace", "flushed_at"), [(TAGS, COPY, 9), (STRONG, f"{COPY} open", 0)])
 @in_virtual_time
 async def test_a_bucket_with_records_is_copied_and_switched(target, trace, flushed_at, caplog):
     members = Members()
@@ -54,7 +54,7 @@ async def test_a_bucket_that_gets_its_first_key_meanwhile_is_copied():
     assert members.trace == f"{EMPTY} {COPY}"
 
 
-@pytest.mark.parametrize("properties", [TAGS, EXACT])
+@pytest.mark.parametrize("properties", [TAGS, STRONG])
 @pytest.mark.parametrize(("has_records", "flush"), [(True, " flush"), (False, "")])
 @in_virtual_time
 async def test_a_removal_flushes_any_records(properties, has_records, flush):
@@ -83,14 +83,14 @@ async def test_the_driver_waits_for_all_pages_and_reports_progress():
     members, seen = Members(), []
     members.copy_replies = [ConvertReply(sent=75), ConvertReply(sent=100, checked=25)]
 
-    def look():
+    def record_progress():
         seen.extend(progress.work.percent for progress in members.driver.progress())
 
-    members.hooks = {"COPY": [look] * 4, "SEAL": [look]}
+    members.hooks = {"COPY": [record_progress] * 4, "SEAL": [record_progress]}
     await members.convert()
-    await members.convert(EXACT)
+    await members.convert(STRONG)
     members.hear("copying", driver="n2")
-    look()
+    record_progress()
     assert seen == [0, 50, 75, 99, 0]
 
 
@@ -107,7 +107,7 @@ async def test_clients_pause_only_after_a_quick_catch_up_or_too_many_slow_ones(s
 
 
 @in_virtual_time
-async def test_a_conversion_that_cannot_begin_pauses_nobody(monkeypatch):
+async def test_a_conversion_that_cannot_begin_pauses_no_node(monkeypatch):
     members = Members()
     monkeypatch.setattr("sadik.node.buckets.registry.BUCKETS_MAX", 1)
     with pytest.raises(LimitReached):
@@ -154,7 +154,7 @@ async def test_a_copy_needs_a_settled_layout():
     [(None, 15_600, True), (None, 15_000, False), (0, 1, True), (1, 35_000, False), (1, 35_800, True)],
 )
 @in_virtual_time
-async def test_the_new_replicas_need_room_for_the_copy(partition, memory_bytes, fits):
+async def test_the_new_replicas_need_capacity_for_the_copy(partition, memory_bytes, fits):
     members = Members()
     members.rooms["n4"] = NodeCapacity("log", 0, memory_bytes, None)
     with nullcontext() if fits else pytest.raises(LimitReached, match="node n4 would need"):
@@ -187,7 +187,7 @@ async def test_a_failure_or_a_veto_before_the_switch_leaves_the_bucket_unchanged
 
 @pytest.mark.parametrize(("event", "skipped"), [("hold", 0), ("COPY", 0), ("hold", 1)])
 @in_virtual_time
-async def test_a_rival_conversion_is_left_alone(event, skipped):
+async def test_a_concurrent_conversion_by_another_driver_is_left_alone(event, skipped):
     members = Members()
     members.hooks[event] = [None] * skipped + [partial(members.hear, "copying", stamp=1 << 62, driver="n2")]
     with pytest.raises(Unavailable, match="nothing was done"):
@@ -230,7 +230,7 @@ async def test_a_decided_conversion_is_retried_every_second_and_logs_its_reason_
 
 
 @in_virtual_time
-async def test_requests_are_refused_during_a_conversion_and_queued_behind_its_end():
+async def test_a_new_conversion_is_refused_during_the_copy_but_queued_in_the_last_phase():
     members = Members()
     first = await members.begin("COPY")
     with pytest.raises(Unavailable, match="is being converted"):
@@ -271,7 +271,7 @@ async def test_a_delayed_cancellation_leaves_a_later_conversion_alone():
 
 
 @in_virtual_time
-async def test_a_shutdown_ends_all_work():
+async def test_a_shutdown_stops_the_running_conversion():
     members = Members()
     task = await members.begin("COPY")
     members.driver.stop()
@@ -286,7 +286,7 @@ async def test_a_shutdown_ends_all_work():
     [("paused", "n2", True), ("paused", "n1", False), ("switched", "n2", False)],
 )
 @in_virtual_time
-async def test_a_driver_stops_before_it_confirms_a_phase_of_another_one(phase, driver, yields):
+async def test_a_driver_stops_before_it_confirms_a_phase_of_another_driver(phase, driver, yields):
     members = Members()
     task = await members.begin(phase)
     members.hear(phase, driver=driver)
@@ -348,7 +348,7 @@ async def test_an_abandoned_conversion_is_ended_only_by_a_node_that_may_decide(
 @in_virtual_time
 async def test_a_restarted_driver_opens_the_bucket_that_it_has_switched():
     members = Members()
-    members.buckets.set_properties(BUCKET, EXACT)
+    members.buckets.set_properties(BUCKET, STRONG)
     members.hear("switched", driver="n1")
     await members.tick()
     assert members.trace == "switched over open"

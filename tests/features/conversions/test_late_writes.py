@@ -129,7 +129,7 @@ def test_flushed_and_removed_keys_stay_gone(steps):
 
 
 @pytest.mark.parametrize("is_converted_back", [False, True])
-def test_late_writes_are_kept_beside_a_strongly_consistent_bucket(is_converted_back):
+def test_late_writes_to_a_strongly_consistent_bucket_are_kept_in_a_separate_bucket(is_converted_back):
     async def scenario():
         async with Cluster(5) as cluster:
             await write_alone(cluster, SETS)
@@ -159,11 +159,13 @@ def test_the_campaign_notices_a_lost_late_write(is_planted, monkeypatch):
         monkeypatch.setattr("sadik.api.full_node.save_late_writes", lambda *arguments: None)
     # With this seed, the absent node is cut off instead of killed.
     plan = TrialPlan(0, 4, (BucketPlan("app", ("counters",), ("slots",)),), (), False, link_ms=100, absent=1)
-    assert ["conversion has lost" in str(found) for found in simulate(plan).violations] == [True] * is_planted
+    assert ["conversion has lost" in str(violation) for violation in simulate(plan).violations] == [
+        True
+    ] * is_planted
 
 
 @pytest.mark.parametrize("n", [2, 4])
-def test_the_bucket_of_late_writes_has_the_n_of_their_bucket(n):
+def test_the_bucket_for_late_writes_inherits_n_from_the_original_bucket(n):
     async def scenario():
         async with Cluster(5) as cluster:
             await convert(cluster, n=n)

@@ -69,7 +69,7 @@ async def test_only_the_current_conversion_is_staged_and_only_once():
 
 
 @in_virtual_time
-async def test_another_layout_a_flush_or_a_loss_fails_the_next_step():
+async def test_a_layout_change_a_flush_or_data_loss_fails_the_next_step():
     async with converting() as (first, *_):
         mark = first.view.layout.mark
         with pytest.raises(Unavailable, match="layout changed"):
@@ -86,7 +86,7 @@ async def test_another_layout_a_flush_or_a_loss_fails_the_next_step():
 
 
 @in_virtual_time
-async def test_a_cancellation_goes_to_the_driver_and_a_copy_ends_with_its_conversion_or_node():
+async def test_a_cancellation_or_a_shutdown_unregisters_the_change_listener():
     async with converting() as (first, second, *_):
         await steps([first, second], "STAGE")
         first.participant.on_cancel = lambda name, conversion_id: first.hear(ConversionPhase.OVER)
@@ -111,7 +111,7 @@ async def test_the_sender_of_a_strongly_consistent_bucket_must_have_all_writes(s
 
 
 @in_virtual_time
-async def test_replies_are_paced_unless_they_carry_values_or_clients_wait():
+async def test_replies_are_throttled_unless_they_carry_values_or_clients_wait():
     async with converting() as (first, second, *_):
         await first.ask(Action.STAGE)
         first.write([b"own"])
@@ -154,8 +154,8 @@ async def test_a_record_from_the_future_cannot_become_eventually_consistent(sour
 
 
 @in_virtual_time
-async def test_a_staged_copy_raises_the_stored_bound_of_timestamps():
-    """A flush after a restart must be above the copied records."""
+async def test_a_staged_copy_raises_the_persisted_timestamp_ceiling():
+    """A flush after a restart must get a higher timestamp than the copied records."""
     async with converting() as replicas:
         await steps(replicas, "STAGE")
         replicas[0].write([b"k"])

@@ -1,4 +1,4 @@
-"""The new replicas end up with every record of every old one, including changes during the copy."""
+"""The new replicas receive every record of every old replica, including changes during the copy."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from sadik.node.ranges import LAST_DIGEST
 from tests.features.conversions.replicas import PLAIN, TOGETHER, converting, keys, steps
 from tests.network import in_virtual_time, pass_ms
 
-EXACT = replace(TOGETHER, consistent=True)
+STRONG = replace(TOGETHER, consistent=True)
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +50,7 @@ async def test_many_pages_that_only_one_node_has_reach_three_replicas(holder, so
 
 
 @in_virtual_time
-async def test_pages_are_paced_and_verified_and_changes_follow_unasked():
+async def test_pages_are_throttled_and_verified_and_changes_are_pushed_unthrottled():
     async with converting() as replicas:
         first, second, *_ = replicas
         first.write(keys(5))
@@ -67,7 +67,7 @@ async def test_pages_are_paced_and_verified_and_changes_follow_unasked():
 
 
 @in_virtual_time
-async def test_a_replica_returns_its_page_unless_all_of_it_is_known():
+async def test_a_replica_returns_its_page_only_if_it_differs_from_the_senders():
     async with converting() as replicas:
         first, second, *_ = replicas
         first.write([b"k"])
@@ -93,7 +93,7 @@ async def test_only_the_removals_of_the_sender_reach_the_copy():
 
 @in_virtual_time
 async def test_a_strongly_consistent_bucket_is_copied_from_its_sender_alone():
-    async with converting(EXACT) as replicas:
+    async with converting(STRONG) as replicas:
         for names in ("STAGE COPY", "SEAL FINISH"):
             for number, replica in enumerate(replicas):
                 replica.write([b"%d %b" % (number, names.encode())])
@@ -101,7 +101,7 @@ async def test_a_strongly_consistent_bucket_is_copied_from_its_sender_alone():
         assert sorted(replicas[1].staged()) == [b"0 SEAL FINISH", b"0 STAGE COPY"]
 
 
-@pytest.mark.parametrize(("target", "siblings"), [(TOGETHER, 2), (EXACT, 1)])
+@pytest.mark.parametrize(("target", "siblings"), [(TOGETHER, 2), (STRONG, 1)])
 @in_virtual_time
 async def test_only_a_strongly_consistent_target_drops_siblings(target, siblings):
     async with converting(target=target) as replicas:
@@ -222,7 +222,7 @@ async def test_a_record_that_the_sender_refuses_fails_the_copy(is_pushed):
 
 @pytest.mark.parametrize("order", [Action.SEAL, Fetch([(b"", LAST_DIGEST)], b"")])
 @in_virtual_time
-async def test_an_unreadable_record_is_not_taken_for_a_removed_one(order):
+async def test_an_unreadable_record_is_not_mistaken_for_a_removed_one(order):
     async with converting() as (first, *_):
         await first.ask(Action.STAGE)
         first.write([b"k"])

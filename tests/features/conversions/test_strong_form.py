@@ -25,9 +25,9 @@ def item_of(values, name=KEY):
     return bytes(16), name, versions.encode([sibling[:2] for sibling in values], values)
 
 
-OLD, NEW, LAPSED = value(10, b"old"), value(20, b"new"), value(30, b"x", expires_at_ms=1)
+OLD, NEW, EXPIRED_VALUE = value(10, b"old"), value(20, b"new"), value(30, b"x", expires_at_ms=1)
 DELETE, EXPIRY = value(30, flags=versions.TOMBSTONE), value(30, flags=versions.TOMBSTONE, kind=typed.EXPIRED)
-# These three were last written at 40, and began at 25.
+# These three were created at timestamp 25 and last written at 40.
 TOTAL = value(40, struct.pack("<Q16x", 25), kind=typed.TOTAL)
 HEAD = value(40, typed.head_payload(0, 25, typed.SET), kind=typed.HEAD)
 FIELD = value(40, b"v", kind=typed.HEAD, metadata=struct.pack("<QQ?", 25, 0, True))
@@ -42,13 +42,13 @@ FIELD = value(40, b"v", kind=typed.HEAD, metadata=struct.pack("<QQ?", 25, 0, Tru
         ([OLD, NEW], 10, [NEW]),
         ([OLD, NEW, DELETE], 0, [NEW]),
         ([OLD, EXPIRY], 0, [EXPIRY]),
-        ([OLD, NEW, LAPSED], 0, [LAPSED]),
+        ([OLD, NEW, EXPIRED_VALUE], 0, [EXPIRED_VALUE]),
         ([DELETE, value(40, b"v")], 0, [value(40, b"v")]),
         ([value(10, flags=versions.TOMBSTONE), DELETE], 0, [DELETE]),
         ([OLD, DELETE, TOTAL], 0, [DELETE, TOTAL]),
         ([sketch(5, b"a"), OLD, sketch(20, b"b")], 0, [sketch(20, b"a", b"b")]),
-        *(([OLD, began], 24, [began]) for began in (TOTAL, HEAD, FIELD)),
-        *(([began], 25, []) for began in (TOTAL, HEAD, FIELD)),
+        *(([OLD, sibling], 24, [sibling]) for sibling in (TOTAL, HEAD, FIELD)),
+        *(([sibling], 25, []) for sibling in (TOTAL, HEAD, FIELD)),
     ],
 )
 def test_a_key_keeps_the_value_that_clients_saw(values, flushed_at, kept):

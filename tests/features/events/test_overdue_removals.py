@@ -14,7 +14,7 @@ MINUTE_NS = 60_000_000_000
 
 
 @pytest.mark.parametrize("properties", [BucketProperties(n=3), BucketProperties(n=5, w="local", home="a")])
-def test_a_bucket_with_too_few_live_nodes_holds_up_no_other(properties):
+def test_a_bucket_with_too_few_live_nodes_does_not_block_other_buckets(properties):
     routes = Mock(indirect=frozenset())
     routes.for_bucket = lambda bucket: Mock() if bucket.properties.w == "local" else routes
     view = SimpleNamespace(live_node_count=2, targets=lambda n, name: SimpleNamespace(n=n))
@@ -22,8 +22,8 @@ def test_a_bucket_with_too_few_live_nodes_holds_up_no_other(properties):
     peers.limits.extra_ns.return_value = 0
     clock = SimpleNamespace(wall_ms=lambda: 1000, monotonic_ns=lambda: 0)
     announcer = RemovalAnnouncer(SimpleNamespace(view=view, routes=routes), Mock(), peers, clock, checks)
-    for name, given in ((b"wide", BucketProperties(n=5)), (b"other", properties)):
-        bucket = SimpleNamespace(name=name, properties=given)
+    for name, bucket_properties in ((b"wide", BucketProperties(n=5)), (b"other", properties)):
+        bucket = SimpleNamespace(name=name, properties=bucket_properties)
         announcer.wait_for(Removal(bucket, b"k", None, event_id(name, b"k", "expired", 900), 900, 1, Mock()))
 
     def checked_after_tick():

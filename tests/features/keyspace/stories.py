@@ -1,4 +1,4 @@
-"""Filled buckets in virtual time, and their conversions."""
+"""Helpers that fill a bucket and convert it, in virtual time."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def write_keys(cluster: Cluster, name: str, count: int = 50) -> list[bytes
 
 
 async def begin_slowly(nodes, driver="n1", bytes_per_second=20_000, **properties):
-    """Begin a conversion that takes some seconds. Returns its future once the members copy."""
+    """Begin a conversion that takes several seconds. Return its future once all members are copying."""
     for name in nodes.lives:
         nodes.node(name).rebalancing.limit(bytes_per_second)
     converting = asyncio.ensure_future(set_properties(nodes.caller(driver), **properties))

@@ -1,4 +1,4 @@
-"""Requests on whole buckets: flushes and properties reach every node, whatever it has missed."""
+"""Bucket-wide requests: flushes and property changes reach every node, even one that missed them."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ KEY = b"k"
 
 
 def test_flushdb_has_hidden_everything_on_every_live_node_when_it_is_acknowledged() -> None:
-    """Whoever has the answer and asks another node must not see what was flushed."""
+    """A client that has the reply must not see flushed keys on another node."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             keys = await write_keys(cluster, "n1")
             client = cluster.connect("n2")
             assert await client.call(b"FLUSHDB") == OK
-            # Nothing has passed since the answer but this turn.
+            # The event loop is still in the turn that delivered the reply.
             for name in cluster.names:
                 replies = [
                     cluster.submit(name, [(GET, key, b"")], options=RequestOptions(r=1)) for key in keys
                 ]
                 assert [request.replies[0].value for request in replies if request.replies[0]] == [None] * 50
                 assert await cluster.connect(name).call(b"DBSIZE") == b":0\r\n"
-            # Later writes are above it, on whatever node.
+            # Later writes get timestamps above the flush, on every node.
             for name in cluster.names:
                 assert (await cluster.set(name, keys[0], name.encode())).ok
                 assert (await cluster.get("n1", keys[0])).value == name.encode()
@@ -43,8 +43,8 @@ def test_flushdb_has_hidden_everything_on_every_live_node_when_it_is_acknowledge
 
 
 @pytest.mark.parametrize("engine", ["memory", "log"])
-def test_trees_lose_a_flushed_bucket_while_it_is_written_to(engine: str) -> None:
-    """They are those of the data, and nothing was built anew; the disk keeps nothing of the old bucket."""
+def test_merkle_trees_drop_a_flushed_bucket_while_it_is_written_to(engine: str) -> None:
+    """The trees match the data without a rebuild, and no record of the old bucket stays on disk."""
 
     async def scenario() -> None:
         async with Cluster(3, engine=engine) as cluster:
@@ -54,28 +54,27 @@ def test_trees_lose_a_flushed_bucket_while_it_is_written_to(engine: str) -> None
             keys = await write_keys(cluster, "n1", 2000)
             nodes = [cluster.node(name) for name in cluster.names]
             await cluster.wait_until(lambda: all(node.trees.are_built for node in nodes))
-            before = [node.trees.statistics().rebuilds for node in nodes]
+            rebuilds_before = [node.trees.statistics().rebuilds for node in nodes]
             client = cluster.connect("n2")
             assert await client.call(b"FLUSHDB") == OK
-            leaving = [space for node in nodes for space in node.trees.retiring]
-            assert len(leaving) == 3
+            retiring = [space for node in nodes for space in node.trees.retiring]
+            assert len(retiring) == 3
             for key in keys[::7]:
                 assert (await cluster.set("n3", key, b"new")).ok
             assert await client.call(b"DBSIZE") == b":%d\r\n" % len(keys[::7])
             await cluster.wait_until(lambda: all(node.trees.are_built for node in nodes))
-            assert [node.trees.statistics().rebuilds for node in nodes] == before
+            assert [node.trees.statistics().rebuilds for node in nodes] == rebuilds_before
             for node in nodes:
                 assert all(root.kept == root.rebuilt for root in merkle_roots(node))
-                assert all(node.engine.count(space) == 0 for space in leaving)
+                assert all(node.engine.count(space) == 0 for space in retiring)
             assert await other.call(b"DBSIZE") == b":2\r\n"
 
     run(scenario())
 
 
 def test_flushdb_reaches_nodes_whose_clocks_are_behind_and_ahead() -> None:
-    """A node that is behind could mint below the flush, and its writes would be hidden at once; one that is
-    ahead has values above the others' clocks.
-    """
+    """A slow clock could assign timestamps below the flush, which would hide new writes at once. A node with
+    a fast clock has values with timestamps above the other nodes' clocks."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -96,8 +95,8 @@ def test_flushdb_reaches_nodes_whose_clocks_are_behind_and_ahead() -> None:
     run(scenario())
 
 
-def test_a_flush_through_a_node_whose_clock_is_far_ahead_does_nothing() -> None:
-    """Its stamp would spread, and no node could write above it before its own clock has come so far."""
+def test_a_flush_through_a_node_whose_clock_is_an_hour_ahead_is_refused() -> None:
+    """The flush timestamp would spread, and no node could write above it until its clock caught up."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -116,8 +115,8 @@ def test_a_flush_through_a_node_whose_clock_is_far_ahead_does_nothing() -> None:
     run(scenario())
 
 
-def test_flushall_covers_the_buckets_of_redis_databases_and_flushdb_one() -> None:
-    """SELECT is a bucket: FLUSHALL is all sixteen of them, FLUSHDB the selected one."""
+def test_flushall_covers_all_redis_databases_and_flushdb_only_the_selected_one() -> None:
+    """Each database is a bucket, so FLUSHALL flushes sixteen buckets."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -138,7 +137,7 @@ def test_flushall_covers_the_buckets_of_redis_databases_and_flushdb_one() -> Non
 
 @pytest.mark.parametrize("seed", range(4))
 def test_nothing_is_counted_after_flushall(seed: int) -> None:
-    """The stamps of its buckets reach a node in any order, by gossip too, and while it reads and writes."""
+    """The buckets' flush timestamps reach a busy node in any order, some of them by gossip."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
@@ -161,8 +160,8 @@ def test_nothing_is_counted_after_flushall(seed: int) -> None:
     run(scenario())
 
 
-def test_flushall_covers_buckets_that_its_node_has_not_heard_of_yet() -> None:
-    """News of a bucket takes rounds of gossip, and what was acknowledged there must not outlive the flush."""
+def test_flushall_covers_buckets_that_its_node_does_not_know_yet() -> None:
+    """A new bucket takes several gossip rounds to spread, but its acknowledged writes must be flushed."""
 
     async def scenario() -> None:
         async with Cluster(5, peers={"gossip_interval_ms": 1000}) as cluster:
@@ -178,15 +177,15 @@ def test_flushall_covers_buckets_that_its_node_has_not_heard_of_yet() -> None:
     run(scenario())
 
 
-def test_a_node_that_was_away_learns_of_a_flush_before_its_old_data_is_served_or_spread() -> None:
-    """It still holds everything. What it says before it knows would bring back what was flushed."""
+def test_a_restarted_node_learns_of_a_flush_before_it_serves_or_spreads_old_data() -> None:
+    """The node still holds all keys, so a reply before it learns of the flush would resurrect them."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             keys = await write_keys(cluster, "n1")
             await cluster.kill("n3")
             assert await cluster.connect("n1").call(b"FLUSHDB") == OK
-            # As on a real network, there is a time between "it is up" and "it knows".
+            # As on a real network, the node is up for a moment before it learns of the flush.
             cluster.delay = lambda: 0.004
             await cluster.restart("n3", agreed=False)
             assert len(cluster.local_replica("n3")) == 50
@@ -211,8 +210,8 @@ def test_a_node_that_was_away_learns_of_a_flush_before_its_old_data_is_served_or
     run(scenario())
 
 
-def test_a_write_by_who_has_seen_a_flush_is_above_it_wherever_it_goes() -> None:
-    """Its context goes to a node that has not heard of the flush, and whose clock is behind."""
+def test_a_write_with_a_context_from_after_a_flush_survives_that_flush() -> None:
+    """The context is sent to a node that has not heard of the flush, and whose clock is behind."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -232,8 +231,9 @@ def test_a_write_by_who_has_seen_a_flush_is_above_it_wherever_it_goes() -> None:
     run(scenario())
 
 
-def test_a_read_repairs_nothing_that_is_flushed() -> None:
-    """A node that cannot tell what is newer than a flush keeps what it hides for a while; others do not."""
+def test_read_repair_ignores_flushed_values() -> None:
+    """A node that may hold values newer than the flush keeps the hidden records for a while. The other nodes
+    drop them."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -252,10 +252,9 @@ def test_a_read_repairs_nothing_that_is_flushed() -> None:
     run(scenario())
 
 
-def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
-    """Most nodes do not answer the first question: nothing was done. One does not confirm: unknown,
-    and it spreads by itself from then on.
-    """
+def test_a_failed_flush_reports_whether_it_may_have_been_applied() -> None:
+    """If a majority misses the first request, nothing was done. If one node does not confirm the second, the
+    outcome is unknown, and the flush spreads by itself."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -270,7 +269,7 @@ def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
             assert not (await flush()).maybe_applied
             await cluster.settle()
             assert (await cluster.get("n3", keys[0])).value == b"v"
-            # The question is answered, and then n3 is gone.
+            # n3 answers the first request, and is then cut off.
             before_order(cluster, "n1", lambda: cluster.cut("n3"))
             assert (await flush()).maybe_applied
             await cluster.heal()
@@ -281,8 +280,8 @@ def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
     run(scenario())
 
 
-def test_a_flush_of_some_buckets_alone_may_have_hidden_them() -> None:
-    """Each bucket is flushed by itself, and the error is of all."""
+def test_a_flush_that_fails_for_one_of_several_buckets_is_reported_as_maybe_applied() -> None:
+    """Each bucket is flushed separately, and one error reports on all of them."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -302,8 +301,8 @@ def test_a_flush_of_some_buckets_alone_may_have_hidden_them() -> None:
     run(scenario())
 
 
-def test_bucket_properties_set_on_one_node_hold_on_all() -> None:
-    """N, R and W of a bucket are the cluster's, not those of the node that was asked."""
+def test_bucket_properties_set_on_one_node_apply_on_all() -> None:
+    """A bucket's N, R and W are cluster-wide, not local to the node that received the request."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -311,12 +310,14 @@ def test_bucket_properties_set_on_one_node_hold_on_all() -> None:
             properties = BucketProperties(n=5, r=1, w=4, lww=True)
             await cluster.node("n2").bucket_changes.set_properties(b"wide", properties)
 
-            def has(name: str) -> bool:
+            def has_properties(name: str) -> bool:
                 return cluster.node(name).buckets.properties(b"wide") == properties
 
-            await cluster.wait_until(lambda: all(has(name) for name in cluster.lives), within_s=1.0)
+            await cluster.wait_until(
+                lambda: all(has_properties(name) for name in cluster.lives), within_s=1.0
+            )
             await cluster.restart("n5")
-            await cluster.wait_until(lambda: has("n5"), within_s=1.0)
+            await cluster.wait_until(lambda: has_properties("n5"), within_s=1.0)
             assert (await cluster.set("n1", KEY, b"v", bucket=b"wide")).ok
             await cluster.wait_until(
                 lambda: all(cluster.values(name, KEY, b"wide") == [b"v"] for name in cluster.names)
@@ -330,10 +331,11 @@ def test_bucket_properties_set_on_one_node_hold_on_all() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_write_to_one_bucket_too_many_is_refused_and_harms_nobody(
+def test_a_write_beyond_the_bucket_limit_is_refused_without_affecting_other_clients(
     nodes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Any client can make them all; the next one must neither hang nor take others of its turn with it."""
+    """Any client can reach the limit. The next write must neither hang nor fail other requests of its
+    turn."""
 
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
@@ -351,33 +353,33 @@ def test_a_write_to_one_bucket_too_many_is_refused_and_harms_nobody(
     run(scenario())
 
 
-def test_hints_of_before_a_flush_bring_nothing_back() -> None:
-    """They were kept before it and are delivered after it: stamps decide, not the order of arrival."""
+def test_hints_from_before_a_flush_resurrect_nothing() -> None:
+    """The hints are stored before the flush and delivered after it. Timestamps decide, not arrival order."""
 
     async def scenario() -> None:
         for nodes in (3, 5):
             async with Cluster(nodes, engine="log") as cluster:
-                away = cluster.preference(KEY)[2]
-                await cluster.kill(away)
-                entry = cluster.preference(KEY)[0]
-                assert (await cluster.set(entry, KEY, b"flushed")).ok
-                await cluster.node(entry).bucket_changes.flush([b"0"])
-                assert (await cluster.set(entry, b"later", b"kept")).ok
-                await cluster.restart(away, agreed=False)
+                absent = cluster.preference(KEY)[2]
+                await cluster.kill(absent)
+                coordinator = cluster.preference(KEY)[0]
+                assert (await cluster.set(coordinator, KEY, b"flushed")).ok
+                await cluster.node(coordinator).bucket_changes.flush([b"0"])
+                assert (await cluster.set(coordinator, b"later", b"kept")).ok
+                await cluster.restart(absent, agreed=False)
                 await cluster.settle()
                 for name in cluster.names:
                     assert (await cluster.get(name, KEY)).value is None
                     assert (await cluster.get(name, b"later")).value == b"kept"
                 assert (
-                    cluster.values(away, KEY) == []
-                    or cluster.local_replica(away).get(cluster.digest(KEY)) is None
+                    cluster.values(absent, KEY) == []
+                    or cluster.local_replica(absent).get(cluster.digest(KEY)) is None
                 )
 
     run(scenario())
 
 
-def test_a_last_writer_wins_bucket_keeps_the_newest_alone_on_every_replica() -> None:
-    """Siblings are what its owner has opted out of: both sides of a cut agree on one of them."""
+def test_a_last_write_wins_bucket_keeps_only_the_newest_value_on_every_replica() -> None:
+    """The bucket has opted out of siblings, so both sides of a network partition converge on one value."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -396,8 +398,8 @@ def test_a_last_writer_wins_bucket_keeps_the_newest_alone_on_every_replica() -> 
     run(scenario())
 
 
-def test_explain_says_where_a_key_lives_who_has_what_and_who_is_up() -> None:
-    """The answer to "why do I see this value", from any node."""
+def test_explain_reports_the_role_liveness_and_state_of_each_replica() -> None:
+    """Any node can answer "why do I see this value?"."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -405,28 +407,34 @@ def test_explain_says_where_a_key_lives_who_has_what_and_who_is_up() -> None:
             assert (await cluster.set(first, KEY, b"v", w=3)).ok
             await cluster.kill(third)
             assert (await cluster.set(first, KEY, b"w", w=3)).ok
-            told = await cluster.node(last).keyspace.explain(b"0", KEY)
-            assert (told.n, told.r, told.w) == (3, 2, 2)
-            assert [replica.node for replica in told.replicas] == [first, second, third, fallback_node, last]
-            assert [replica.role for replica in told.replicas] == ["primary"] * 3 + ["fallback"] * 2
-            assert [replica.up for replica in told.replicas] == [True, True, False, True, True]
-            assert [replica.state for replica in told.replicas] == [
+            explanation = await cluster.node(last).keyspace.explain(b"0", KEY)
+            assert (explanation.n, explanation.r, explanation.w) == (3, 2, 2)
+            assert [replica.node for replica in explanation.replicas] == [
+                first,
+                second,
+                third,
+                fallback_node,
+                last,
+            ]
+            assert [replica.role for replica in explanation.replicas] == ["primary"] * 3 + ["fallback"] * 2
+            assert [replica.up for replica in explanation.replicas] == [True, True, False, True, True]
+            assert [replica.state for replica in explanation.replicas] == [
                 "stored",
                 "stored",
                 "unknown",
                 "hinted",
                 "absent",
             ]
-            assert told.replicas[0].entries == told.replicas[1].entries
+            assert explanation.replicas[0].entries == explanation.replicas[1].entries
             cluster.engines[second].spoil(cluster.digest(KEY))
-            told = await cluster.node(last).keyspace.explain(b"0", KEY)
-            assert told.replicas[1].state == "error"
+            explanation = await cluster.node(last).keyspace.explain(b"0", KEY)
+            assert explanation.replicas[1].state == "error"
 
     run(scenario())
 
 
-def test_explain_shows_everybody_who_stands_in() -> None:
-    """Three primaries are down, and three others keep the key for them."""
+def test_explain_lists_all_fallbacks_that_hold_the_key() -> None:
+    """All three primaries are down, and three fallbacks store hints for them."""
 
     async def scenario() -> None:
         async with Cluster(7) as cluster:
@@ -435,15 +443,15 @@ def test_explain_shows_everybody_who_stands_in() -> None:
                 cluster.crash(name)
             await cluster.wait_until(cluster.is_agreed)
             assert (await cluster.set(others[0], KEY, b"v", w=3)).ok
-            found = await cluster.node(others[3]).keyspace.explain(b"0", KEY)
-            keepers = {name for name in others if cluster.kept(name, KEY)}
-            assert len(keepers) == 3
-            assert keepers <= {str(replica.node) for replica in found.replicas}
+            explanation = await cluster.node(others[3]).keyspace.explain(b"0", KEY)
+            fallbacks = {name for name in others if cluster.kept(name, KEY)}
+            assert len(fallbacks) == 3
+            assert fallbacks <= {str(replica.node) for replica in explanation.replicas}
 
     run(scenario())
 
 
-def test_a_flush_is_acknowledged_once_the_own_disk_has_it() -> None:
+def test_a_flush_is_acknowledged_only_after_the_local_fsync() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             assert (await cluster.set("n1", KEY, b"v")).ok

@@ -1,4 +1,4 @@
-"""The copies of a conversion have every value, whatever the nodes know of each other."""
+"""A conversion copies every value, even if the nodes' views of each other differ."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
     run(scenario())
 
 
-def test_a_node_that_starts_during_a_copy_costs_no_key():
+def test_no_key_is_lost_if_a_node_starts_during_the_copy():
     async def scenario():
         nodes = Nodes(4, "plain")
         nodes.names.remove("n4")
@@ -56,11 +56,11 @@ def test_a_node_that_starts_during_a_copy_costs_no_key():
 
 
 @pytest.mark.parametrize("victim", [b"string", b"set", b"list"])
-def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim):
+def test_the_source_bucket_is_kept_if_its_copy_differs(monkeypatch, victim):
     send = CopySender._send
 
     def lose_a_key(self, page, window):
-        send(self, pages.page_of([one for one in pages.items_of(page) if victim not in one[1]]), window)
+        send(self, pages.page_of([item for item in pages.items_of(page) if victim not in item[1]]), window)
 
     async def scenario():
         async with serving(3, "plain") as nodes:
@@ -76,7 +76,7 @@ def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim):
 
 
 @pytest.mark.parametrize(("kind", "count"), [("plain", 1), ("exact", 3)])
-def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(kind, count, monkeypatch):
+def test_a_temporarily_unreadable_record_is_not_treated_as_a_missing_key(kind, count, monkeypatch):
     async def scenario():
         async with serving(count, kind) as nodes:
             caller = nodes.caller("n1")
@@ -86,8 +86,8 @@ def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(ki
 
             def failing_scan(self, *bounds, **options):
                 page = scan(self, *bounds, **options)
-                is_spoiled = self is engine and digest in page.digests
-                return pages.page_of([], page.last)._replace(unreadable=1) if is_spoiled else page
+                is_unreadable = self is engine and digest in page.digests
+                return pages.page_of([], page.last)._replace(unreadable=1) if is_unreadable else page
 
             with monkeypatch.context() as patch:
                 patch.setattr(type(engine), "scan_packed", failing_scan)
@@ -121,7 +121,7 @@ def test_keys_and_fields_that_expire_during_the_copies_do_not_fail_the_compariso
     run(scenario())
 
 
-def test_consumer_groups_and_numbers_equal_their_copies():
+def test_consumer_groups_and_floats_survive_a_conversion():
     writes = [
         *(["XADD", "log", f"{number}-1", "f", number] for number in range(1, 1200)),
         ["XGROUP", "CREATE", "log", "g", 0],
@@ -198,12 +198,12 @@ def test_move_works_at_a_node_that_has_just_started():
     run(scenario())
 
 
-def test_an_exact_bucket_gets_the_value_that_the_resolver_has_shown():
+def test_a_strongly_consistent_bucket_gets_the_value_that_the_resolver_chose():
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await set_properties(caller, resolver="greatest")
-            await caller.pipeline([["SADIK.PUT", "most", "", one] for one in (9, 2)])
+            await caller.pipeline([["SADIK.PUT", "most", "", value] for value in (9, 2)])
             assert (await set_properties(caller, consistent=True, resolver=None))["consistent"]
             assert await caller("GET", "most") == "9"
 
@@ -215,7 +215,7 @@ def test_a_limit_on_siblings_does_not_stop_the_copy(limit):
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
-            await caller.pipeline([["SADIK.PUT", "two", "", one] for one in "ab"])
+            await caller.pipeline([["SADIK.PUT", "two", "", value] for value in "ab"])
             shown = await set_properties(caller, together=True, **limit)
             assert shown | limit == shown
             assert json.loads(await nodes.caller("n3")("SADIK.BUCKET", "GET")) == shown

@@ -1,4 +1,4 @@
-"""A bucket with keys gets another placement or protocol, or is removed, beside clients and failures."""
+"""Converting or removing a bucket that has keys, with concurrent clients and failures."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.features.keyspace.stories import (
 from tests.node.cluster import BUCKET, run
 
 
-def is_at_rest(nodes):
+def is_conversion_over(nodes):
     spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
     is_paused = any(nodes.node(name).buckets.converting for name in nodes.lives)
     return not is_paused and all(spare.is_removed or not spare.stored for spare in spares)
@@ -71,7 +71,7 @@ def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count)
             caller = nodes.caller(last)
             assert isinstance(await caller("XADD", "stream", "6-1", "f", "again"), Error)
             assert await caller("HINCRBY", "{t}hash", "n", 1) == 6
-            await nodes.wait_until(lambda: is_at_rest(nodes), "the spare bucket is gone")
+            await nodes.wait_until(lambda: is_conversion_over(nodes), "the spare bucket is gone")
             assert nodes.node(last).buckets.listed() == [BUCKET]
 
     run(scenario())
@@ -106,7 +106,9 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
             await nodes.rest()
             for name in nodes.names:
                 nodes.server(name)
-            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            await nodes.wait_until(
+                lambda: is_conversion_over(nodes), "the conversion has ended", within_s=120
+            )
             assert len({nodes.node(name).buckets.properties(BUCKET) for name in nodes.names}) == 1
             for name in ("n1", "n3"):
                 assert await contents(nodes.caller(name)) == before
@@ -116,7 +118,7 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
 
 
 @pytest.mark.parametrize("phase", [ConversionPhase.COPYING, ConversionPhase.PAUSED])
-def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched(phase):
+def test_writes_continue_when_the_driver_dies_before_the_bucket_is_changed(phase):
     async def scenario():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
@@ -134,7 +136,9 @@ def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
-            await caller.pipeline([["SET", "lone", "x"], *(["SADIK.PUT", "two", "", one] for one in "ab")])
+            await caller.pipeline(
+                [["SET", "lone", "x"], *(["SADIK.PUT", "two", "", value] for value in "ab")]
+            )
             await nodes.pass_s(1)
             for name in ("n1", "n2"):
                 nodes.node(name).engine.remove(nodes.digest(b"lone"))
@@ -147,7 +151,7 @@ def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
     run(scenario())
 
 
-def test_a_change_is_refused_by_name_while_a_node_is_down():
+def test_a_conversion_is_refused_while_a_node_is_down_and_the_error_names_it():
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
@@ -160,7 +164,7 @@ def test_a_change_is_refused_by_name_while_a_node_is_down():
     run(scenario())
 
 
-def test_a_client_that_waits_for_an_element_gets_it_after_the_change():
+def test_a_blocked_client_gets_its_element_after_the_conversion():
     async def scenario():
         async with serving(5, "plain") as nodes:
             waiter, caller = nodes.caller("n2"), nodes.caller("n1")
@@ -224,10 +228,10 @@ def test_other_changes_are_refused_during_a_conversion():
     run(scenario())
 
 
-def test_buckets_that_are_together_spread_evenly():
+def test_single_partition_buckets_spread_evenly_over_the_nodes():
     async def scenario():
         async with serving(5, "plain") as nodes:
-            leads, holds = Counter(), Counter()
+            first_primary_counts, replica_counts = Counter(), Counter()
             for number in range(20):
                 coordinator = nodes.node(nodes.names[number % 5])
                 await coordinator.bucket_changes.set_properties(
@@ -236,17 +240,17 @@ def test_buckets_that_are_together_spread_evenly():
                 replicas = coordinator.batches.view.preference(
                     coordinator.buckets.properties(b"b%d" % number).partition, 3
                 )
-                leads[replicas[0]] += 1
-                holds.update(replicas)
-            assert len(leads) == 5
-            assert set(leads.values()) <= {3, 4, 5}, leads
+                first_primary_counts[replicas[0]] += 1
+                replica_counts.update(replicas)
+            assert len(first_primary_counts) == 5
+            assert set(first_primary_counts.values()) <= {3, 4, 5}, first_primary_counts
             # With 16 partitions there are few sets of replicas to choose from.
-            assert set(holds.values()) <= {*range(9, 16)}, holds
+            assert set(replica_counts.values()) <= {*range(9, 16)}, replica_counts
 
     run(scenario())
 
 
-def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
+def test_another_node_completes_the_commit_when_the_driver_is_removed():
     async def scenario():
         async with serving(4, "plain") as nodes:
             before = await filled(nodes)
@@ -261,7 +265,9 @@ def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
             )
             await nodes.pass_s(5)
             operator.remove("n4")
-            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            await nodes.wait_until(
+                lambda: is_conversion_over(nodes), "the conversion has ended", within_s=120
+            )
             await nodes.wait_until(lambda: nodes.node("n2").members.view.layout.is_settled, within_s=120)
             assert (await set_properties(nodes.caller("n2"), together=True))["together"]
             assert await contents(nodes.caller("n3")) == before

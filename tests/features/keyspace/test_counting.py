@@ -1,4 +1,4 @@
-"""A bucket's count is exact or fails, wherever its keys live and whichever nodes are down."""
+"""A bucket's key count is either correct or an error, for any key placement and any failed nodes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_skewed_keys_are_counted_until_a_partition_has_no_replica():
     run(scenario())
 
 
-def test_a_together_bucket_needs_only_one_of_its_own_replicas():
+def test_a_single_partition_bucket_needs_only_one_of_its_replicas():
     async def scenario():
         async with Cluster(5) as nodes:
             await fill(nodes, b"b", together=True)
@@ -90,7 +90,7 @@ def test_a_bucket_is_not_empty_while_one_replica_has_a_key():
 
 
 @pytest.mark.parametrize("change", [{"action": "leave"}, {"action": "weight", "capacity": 300}])
-def test_the_count_is_exact_at_every_step_of_a_rebalancing(change):
+def test_the_count_is_correct_at_every_step_of_a_rebalancing(change):
     async def scenario():
         async with Cluster(5) as nodes:
             await fill(nodes, b"0")

@@ -47,7 +47,7 @@ def test_a_flush_needs_a_majority_of_primaries_and_not_of_nodes():
     run(scenario())
 
 
-def test_a_node_that_is_cut_off_during_its_flush_does_not_bring_it_back():
+def test_a_flush_whose_node_is_cut_off_midway_is_not_applied_after_the_heal():
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
@@ -140,7 +140,7 @@ def test_elements_of_a_node_that_missed_the_flush_are_visible(searched_at_once, 
 
 
 def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
-    """A large bucket is removed in the background, and only its floor hides it until then."""
+    """A large bucket is removed in the background, and until then only `flushed_at` hides its keys."""
 
     async def scenario():
         async with serving(2, "plain") as nodes:

@@ -1,4 +1,4 @@
-"""Listings cost what is in the bucket asked, wherever its keys live, and miss and repeat none."""
+"""A listing returns each key exactly once, at a cost that depends only on the listed bucket."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def fill(cluster: Cluster, bucket: bytes, count: int) -> set[bytes]:
 
 
 async def pages(cluster: Cluster, name: str, bucket: bytes, count: int) -> list[BucketPage]:
-    """All pages of a bucket; no key comes twice."""
+    """Return all pages of a bucket, and check that no key appears twice."""
     found = [await cluster.node(name).listing.page(bucket, 0, count)]
     while found[-1].cursor:
         found.append(await cluster.node(name).listing.page(bucket, found[-1].cursor, count))
@@ -42,54 +42,54 @@ def keys_of(found: list[BucketPage]) -> set[bytes]:
     return {key for page in found for key in page.keys}
 
 
-def requests(cluster: Cluster) -> list[str]:
-    """Notes the node asked for each SCAN from now on."""
-    asked: list[str] = []
+def record_scan_requests(cluster: Cluster) -> list[str]:
+    """Return a list that records the target node of each SCAN request from now on."""
+    scanned_nodes: list[str] = []
     for name in cluster.names:
         peers: Any = cluster.node(name).peers
 
         def call(node: NodeId, kind: Kind, *rest: Any, call: Any = peers.call, **named: Any) -> Any:
             if kind == Kind.SCAN:
-                asked.append(str(node))
+                scanned_nodes.append(str(node))
             return call(node, kind, *rest, **named)
 
         peers.call = call
-    return asked
+    return scanned_nodes
 
 
-def test_a_small_bucket_is_one_page_and_an_empty_one_a_few_rounds() -> None:
-    """Beside others, on more nodes than replicas: not a request for each stretch of partitions."""
+def test_a_small_or_empty_bucket_is_listed_in_one_page_with_few_requests() -> None:
+    """Even with other buckets and more nodes than replicas, not every partition range costs a request."""
 
     async def scenario() -> None:
         async with Cluster(6) as cluster:
             await fill(cluster, b"0", 300)
             few = await fill(cluster, b"few", 7)
-            asked = requests(cluster)
+            scanned_nodes = record_scan_requests(cluster)
             partitions = cluster.node("n1").members.view.layout.partitions
             for bucket, keys in ((b"few", few), (b"none", set())):
                 for name in cluster.names:
-                    asked.clear()
+                    scanned_nodes.clear()
                     (page,) = await pages(cluster, name, bucket, 10)
                     assert set(page.keys) == keys
-                    assert len(asked) <= (len(cluster.names) - 1) * partitions.bit_length()
+                    assert len(scanned_nodes) <= (len(cluster.names) - 1) * partitions.bit_length()
 
     run(scenario())
 
 
-def test_a_node_that_holds_everything_asks_nobody() -> None:
+def test_a_node_that_holds_all_partitions_sends_no_scan_requests() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             keys = await fill(cluster, b"0", 100)
-            asked = requests(cluster)
+            scanned_nodes = record_scan_requests(cluster)
             assert keys_of(await pages(cluster, "n2", b"0", 7)) == keys
-            assert asked == []
+            assert scanned_nodes == []
 
     run(scenario())
 
 
 @pytest.mark.parametrize("bits", [4, 9, 44])
 def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where several keys share a cursor: they are in the same page."""
+    """Keys that share a cursor are returned in the same page."""
     monkeypatch.setattr(cursors, "POSITION_BITS", bits)
 
     async def scenario() -> None:
@@ -105,21 +105,21 @@ def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.Mon
     run(scenario())
 
 
-def test_others_have_their_turn_while_keys_are_listed() -> None:
+def test_a_long_listing_yields_to_the_event_loop() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             await fill(cluster, b"0", 5000)
             turns = 0
 
-            async def turn() -> None:
+            async def count_turns() -> None:
                 nonlocal turns
                 while True:
                     turns += 1
                     await asyncio.sleep(0)
 
-            turning = asyncio.create_task(turn())
+            counting = asyncio.create_task(count_turns())
             (page,) = await pages(cluster, "n1", b"0", 5000)
-            turning.cancel()
+            counting.cancel()
             assert len(page.keys) == 5000
             assert turns >= 5000 // 512
 
@@ -127,7 +127,7 @@ def test_others_have_their_turn_while_keys_are_listed() -> None:
 
 
 def test_long_keys_end_a_page_early() -> None:
-    """A thousand keys of 64 KiB would be an answer of 192 MiB over HTTP."""
+    """A thousand keys of 64 KiB would make an HTTP response of 192 MiB."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
@@ -141,8 +141,8 @@ def test_long_keys_end_a_page_early() -> None:
     run(scenario())
 
 
-def test_hidden_keys_are_passed_over_in_one_page() -> None:
-    """A node that may hold something newer than a flush keeps what is hidden; clients must not notice."""
+def test_flushed_keys_are_skipped_within_one_page() -> None:
+    """A node that may hold values newer than a flush keeps the hidden records. Clients must not notice."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
@@ -160,8 +160,8 @@ def test_hidden_keys_are_passed_over_in_one_page() -> None:
     run(scenario())
 
 
-def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets() -> None:
-    """During a rolling upgrade: they count what they look at, and do not know which partitions are meant."""
+def test_listing_works_with_nodes_of_the_previous_version() -> None:
+    """In a rolling upgrade, old nodes count the records of all buckets, and ignore the partition list."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -185,7 +185,7 @@ def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets
                 node.peers.serve(Kind.SCAN, serve)
             for name in ("n1", "n2"):
                 assert keys_of(await pages(cluster, name, b"0", 20)) == keys
-            # And what such a node asks for is answered.
+            # The request format of such a node is still served.
             reply = await cluster.node("n1").peers.call(
                 NodeId("n5"), Kind.SCAN, encode([b"0", b"", b"\xff" * 16, 10_000]), timeout_ms=1000
             )
@@ -196,7 +196,7 @@ def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets
 
 
 def test_an_unreachable_partition_ends_a_page_and_fails_the_next() -> None:
-    """What is not said must not pass for "there is nothing"."""
+    """A missing reply must not be mistaken for an empty partition."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -208,7 +208,7 @@ def test_an_unreachable_partition_ends_a_page_and_fails_the_next() -> None:
     run(scenario())
 
 
-def test_partitions_that_there_are_not_are_refused() -> None:
+def test_a_scan_request_with_an_invalid_partition_list_is_refused() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert await cluster.connect("n2").call(b"SET", b"k", b"v") == OK
@@ -222,8 +222,8 @@ def test_partitions_that_there_are_not_are_refused() -> None:
     run(scenario())
 
 
-def test_a_collection_is_listed_once_and_only_with_a_living_element() -> None:
-    """At every node, and with the type that is asked for; counters are strings."""
+def test_a_collection_is_listed_once_and_only_if_it_has_a_live_element() -> None:
+    """This holds on every node, and with a TYPE filter. Counters are listed as strings."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -250,10 +250,10 @@ def test_a_collection_is_listed_once_and_only_with_a_living_element() -> None:
 
 
 @pytest.mark.parametrize("bits", [44, 12])
-def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
+def test_scan_with_count_one_terminates_and_its_cursors_fit_javascript_numbers(
     bits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that rounds a cursor would walk in a circle. With ``bits`` 12 many keys share a cursor."""
+    """A client that rounded a cursor would loop forever. With ``bits`` 12, many keys share a cursor."""
     monkeypatch.setattr(cursors, "POSITION_BITS", bits)
 
     async def scenario() -> None:
@@ -274,7 +274,7 @@ def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
 
 
 def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
-    """It walks over all partitions, wherever they live, and keeps nothing in between."""
+    """SCAN visits all partitions, on whichever node, and keeps no state between pages."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -290,7 +290,7 @@ def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
                     if not cursor:
                         break
                 assert sorted(found) == sorted(keys)
-            # Also while a node is down: its partitions are told by others.
+            # While a node is down, the other replicas list its partitions.
             await cluster.kill("n3")
             found, cursor = [], 0
             while True:
@@ -305,7 +305,7 @@ def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
 
 
 def test_dbsize_counts_a_key_once_however_many_replicas_it_has() -> None:
-    """About: replicas may differ. On a cluster at rest it is exact."""
+    """The count is approximate while replicas differ, and precise on an idle cluster."""
 
     async def scenario() -> None:
         for nodes in (3, 5):
@@ -318,7 +318,7 @@ def test_dbsize_counts_a_key_once_however_many_replicas_it_has() -> None:
     run(scenario())
 
 
-def test_the_cursor_behind_the_last_one_is_refused() -> None:
+def test_a_cursor_beyond_the_maximum_is_refused() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             scan, end = cluster.node("n1").listing.page, 1 << cursors.CURSOR_BITS
@@ -330,9 +330,9 @@ def test_the_cursor_behind_the_last_one_is_refused() -> None:
 
 
 def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
-    """A client would get the same cursor for ever."""
+    """A client would get the same cursor forever."""
 
-    async def stand_still(peer: NodeId, payload: bytes) -> bytes:
+    async def serve_without_advancing(peer: NodeId, payload: bytes) -> bytes:
         return encode(ScanReply([], decoded(payload, ScanRequest).after))
 
     async def scenario() -> None:
@@ -340,7 +340,7 @@ def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
             await fill(cluster, b"0", 10)
             for name in ("n1", "n2", "n3"):
                 del cluster.node(name).peers._served_kinds[Kind.SCAN]
-                cluster.node(name).peers.serve(Kind.SCAN, stand_still)
+                cluster.node(name).peers.serve(Kind.SCAN, serve_without_advancing)
             with pytest.raises((ProtocolError, Unavailable), match="outside the requested range"):
                 await cluster.node("n4").listing.page(b"0", 1000, 10)
 

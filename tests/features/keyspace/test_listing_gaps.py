@@ -1,4 +1,4 @@
-"""A listing takes neither a replica's loss nor a conversion for missing keys."""
+"""A listing omits no keys because of a conversion or a replica's data loss."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_node_with_a_new_disk_lists_the_keys_of_the_other_replicas():
             await write(nodes.caller("n1"))
             await nodes.kill("n3")
             node = await nodes.restart("n3", files=SimFiles())
-            # A node that joins by a seed finds this out by itself.
+            # A node that joins through a seed detects this by itself.
             node.anti_entropy.is_empty = True
             assert sorted(await nodes.caller("n3")("KEYS", "*")) == KEYS
             assert node.keyspace.keys_here(BUCKET) == 0
@@ -105,7 +105,7 @@ def test_scan_by_type_fails_if_the_types_cannot_be_read():
     run(scenario())
 
 
-def test_keys_is_complete_beside_a_conversion(monkeypatch):
+def test_keys_is_complete_during_a_conversion(monkeypatch):
     monkeypatch.setattr(whole_buckets, "KEYS_PAGE", 3)
 
     async def scenario():
@@ -119,8 +119,8 @@ def test_keys_is_complete_beside_a_conversion(monkeypatch):
     run(scenario())
 
 
-def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
-    async def story():
+def test_an_export_fails_if_a_conversion_changes_the_key_order():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes.caller("n1"))
             nodes.jitter(1)
@@ -134,7 +134,7 @@ def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
             return before, before, lines.key_order(BUCKET)
 
     class Node:
-        orders = iter(run(story()))
+        orders = iter(run(scenario()))
 
         def ask(self, *request, **options):
             return HttpReply(200, {"x-sadik-cursor": "7", "x-sadik-order": next(self.orders)}, b"line\n")

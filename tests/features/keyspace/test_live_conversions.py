@@ -1,4 +1,4 @@
-"""Clients write through a conversion, and it can end at any moment before its switch."""
+"""Clients keep writing during a conversion, which can be cancelled at any time before its switch."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ READS = [
 ]
 
 
-def draw(rng):
+def random_write(rng):
     n, value = rng.choice(NUMBERS), rng.randrange(8)
     return rng.choice(
         [
@@ -51,7 +51,7 @@ def draw(rng):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(15))
-def test_a_converted_bucket_answers_like_one_that_is_left_alone(seed, monkeypatch):
+def test_a_bucket_being_converted_replies_like_an_unconverted_one(seed, monkeypatch):
     monkeypatch.setattr(sender, "PAGE_KEYS", 4)
     rng, (kind, properties) = random.Random(seed), CHANGES[seed % 5]
 
@@ -59,12 +59,12 @@ def test_a_converted_bucket_answers_like_one_that_is_left_alone(seed, monkeypatc
         async with serving([4, 1, 5][seed // 5], kind, seed) as nodes:
             nodes.jitter(seed)
             callers, model = [nodes.caller(name) for name in nodes.names], nodes.caller("n1")
-            first, now = [draw(rng) for _ in range(300)], asyncio.get_running_loop().time
+            first, now = [random_write(rng) for _ in range(300)], asyncio.get_running_loop().time
             await done(model, [["SELECT", 5], *first])
             await done(callers[0], first)
             converting, waits = await begin_slowly(nodes, bytes_per_second=1500, **properties), []
             while not converting.done():
-                words, began = draw(rng), now()
+                words, began = random_write(rng), now()
                 reply = await rng.choice(callers)(*words)
                 waits.append(now() - began)
                 assert reply == await model(*words), words
@@ -93,11 +93,11 @@ def test_a_write_that_the_sender_has_missed_is_in_the_copy():
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
-def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(kind, properties):
+def test_a_cancelled_conversion_leaves_no_trace_even_after_a_restart(kind, properties):
     async def scenario():
         async with serving(4, kind) as nodes:
             before, coordinator = await filled(nodes), nodes.node("n3")
-            known = coordinator.buckets.properties(BUCKET)
+            properties_before = coordinator.buckets.properties(BUCKET)
             converting = await begin_slowly(nodes, **properties)
             assert await coordinator.conversions.cancel(BUCKET)
             assert (await converting).text.endswith("cancelled the conversion; nothing was done")
@@ -106,7 +106,9 @@ def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(ki
                 nodes.crash(name)
             await nodes.rest()
             callers = [nodes.caller(name) for name in nodes.names]
-            assert {nodes.node(name).buckets.properties(BUCKET) for name in nodes.names} == {known}
+            assert {nodes.node(name).buckets.properties(BUCKET) for name in nodes.names} == {
+                properties_before
+            }
             assert await contents(callers[0]) == before
             await callers[0]("DEL", "string")
             assert not isinstance(await set_properties(callers[1], **properties), Error)
@@ -116,7 +118,7 @@ def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(ki
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
-def test_a_flush_during_the_copy_holds(kind, properties):
+def test_a_flush_during_the_copy_stays_in_effect(kind, properties):
     async def scenario():
         async with serving(3, kind) as nodes:
             await filled(nodes)
@@ -145,7 +147,7 @@ def test_a_late_repair_or_hint_under_an_old_digest_is_dropped():
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
-def test_the_others_go_on_without_a_member_that_misses_the_switch(kind, properties):
+def test_the_other_nodes_keep_serving_if_a_member_misses_the_switch(kind, properties):
     async def scenario():
         async with serving(3, kind) as nodes:
             await filled(nodes)
@@ -188,7 +190,7 @@ def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
     run(scenario())
 
 
-def test_an_empty_bucket_becomes_exact_in_a_few_round_trips():
+def test_an_empty_bucket_becomes_strongly_consistent_in_a_few_round_trips():
     async def scenario():
         async with serving(3, "plain") as nodes:
             callers, now = [nodes.caller(name) for name in nodes.names], asyncio.get_running_loop().time
@@ -204,7 +206,7 @@ def test_an_empty_bucket_becomes_exact_in_a_few_round_trips():
 
 
 @pytest.mark.parametrize("choice", [{"together": True}, {"updates": "spread"}])
-def test_a_fourth_node_joins_only_after_a_choice_for_the_programs_of_one_redis(choice):
+def test_a_fourth_node_joins_only_after_a_bucket_with_transactions_is_configured(choice):
     async def scenario():
         async with serving(4, "plain") as nodes:
             caller, operator = (

@@ -1,4 +1,4 @@
-"""Writes pause for as long as somebody holds their bucket, and a hand-over waits for replication."""
+"""Writes pause while any holder has a lease on their bucket, and a hand-over waits for replication."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def test_a_bucket_is_paused_until_the_latest_lease_of_each_holder_ends():
 
 
 @in_virtual_time
-async def test_the_end_of_a_brake_wakes_the_waiting_clients():
+async def test_the_end_of_write_throttling_wakes_the_waiting_clients():
     async with Cluster(1) as cluster:
         pauses, bucket = cluster.node("n1").pauses, cluster.node("n1").buckets.for_write(BUCKET)
         pauses.throttle_writes(bucket, is_on=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.commands.nodes import OK, Error, serving
 from tests.node.cluster import run
 
-DRAWS_A_KEY = 12
+DRAWS_PER_KEY = 12
 
 
 @pytest.mark.parametrize(
@@ -33,8 +33,8 @@ def test_each_key_is_drawn(nodes: int, properties: str, pattern: str, count: int
             assert await client("RANDOMKEY") is None
             assert await client.pipeline([["SET", key, "v"] for key in keys]) == [OK] * count
             await cluster.pass_s(0.1)
-            drawn = Counter(await client.pipeline([["RANDOMKEY"]] * DRAWS_A_KEY * count))
+            drawn = Counter(await client.pipeline([["RANDOMKEY"]] * DRAWS_PER_KEY * count))
             assert drawn.keys() == set(keys)
-            assert max(drawn.values()) < 3 * DRAWS_A_KEY
+            assert max(drawn.values()) < 3 * DRAWS_PER_KEY
 
     run(scenario())

@@ -8,20 +8,20 @@ from sadik.errors import InvalidRequest
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import GET, SET, Cluster, run
 
-ONE = b"one"
+UNREPLICATED = b"one"
 
 
-def test_data_that_only_a_node_that_is_down_may_have_is_waited_for() -> None:
-    """A bucket with one replica: nobody else can say what was written."""
+def test_rebalancing_waits_for_a_down_node_that_holds_the_only_replica() -> None:
+    """With N = 1, no other node has the data."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
-            cluster.node("n1").buckets.set_properties(ONE, BucketProperties(n=1))
+            cluster.node("n1").buckets.set_properties(UNREPLICATED, BucketProperties(n=1))
             await cluster.pass_s(1)
             names = [b"%d" % number for number in range(200)]
-            keys = [key for key in names if cluster.preference(key, ONE)[0] == "n2"]
+            keys = [key for key in names if cluster.preference(key, UNREPLICATED)[0] == "n2"]
             replies = await cluster.answer(
-                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=UNREPLICATED)
             )
             assert all(reply.ok for reply in replies)
             operator = cluster.node("n1").administration
@@ -35,7 +35,7 @@ def test_data_that_only_a_node_that_is_down_may_have_is_waited_for() -> None:
             await cluster.restart("n2")
             await cluster.wait_until(cluster.is_settled)
             replies = await cluster.answer(
-                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=UNREPLICATED)
             )
             assert [reply.value for reply in replies] == [b"v"] * len(keys)
 
@@ -43,7 +43,7 @@ def test_data_that_only_a_node_that_is_down_may_have_is_waited_for() -> None:
 
 
 def test_a_dead_node_leaves_a_layout_without_data() -> None:
-    """Also where there were writes once: those that remain hold what was acknowledged."""
+    """This holds even after earlier writes, because the remaining nodes hold all acknowledged ones."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -59,8 +59,8 @@ def test_a_dead_node_leaves_a_layout_without_data() -> None:
     run(scenario())
 
 
-def test_a_plan_says_how_long_it_takes_within_the_limit_of_moves() -> None:
-    """Whoever has limited them wants to know what that means for the next one."""
+def test_a_plan_estimates_its_duration_from_the_rebalancing_rate_limit() -> None:
+    """An operator who has set a limit wants to know its effect on the next rebalancing."""
 
     async def scenario() -> None:
         async with Cluster(4, engine="log", partitions=64, spares=1) as cluster:
@@ -69,46 +69,45 @@ def test_a_plan_says_how_long_it_takes_within_the_limit_of_moves() -> None:
             )
             assert all(reply.ok for reply in replies)
             operator = cluster.node("n1").administration
-            free = await operator.stage({"action": "join", "node": "n4"})
-            assert free["bytes"] > 100_000
-            assert free["duration_ms"] < 1000
+            unlimited = await operator.stage({"action": "join", "node": "n4"})
+            assert unlimited["bytes"] > 100_000
+            assert unlimited["duration_ms"] < 1000
             await operator.limit_rebalancing(10_000)
-            assert (await operator.plan())["duration_ms"] == free["bytes"] // 10
+            assert (await operator.plan())["duration_ms"] == unlimited["bytes"] // 10
 
     run(scenario())
 
 
-def test_a_node_does_not_leave_for_good_with_what_it_keeps_for_others() -> None:
-    """A hint may be one of the copies that a write was acknowledged with; nobody takes it once the node has
-    left.
-    """
+def test_a_node_cannot_leave_while_it_stores_hints_for_others() -> None:
+    """A hint may have counted towards a write quorum, and it cannot be delivered once its node has left."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=1) as cluster:
-            # Its leave takes no replica from anybody, so the layout settles while one is away.
-            *_, away, keeper, _ = cluster.preference(b"k")
-            await cluster.kill(away)
+            # The fallback holds no replica, so the layout settles although a primary is down.
+            *_, absent, fallback, _ = cluster.preference(b"k")
+            await cluster.kill(absent)
             assert (await cluster.set(cluster.preference(b"k")[0], b"k", b"v")).ok
-            await cluster.wait_until(lambda: cluster.hints(keeper) == {away: 1})
-            entry = next(name for name in cluster.lives if name != keeper)
-            operator = cluster.node(entry).administration
-            plan = await operator.stage({"action": "leave", "node": keeper})
+            await cluster.wait_until(lambda: cluster.hints(fallback) == {absent: 1})
+            operator_node = next(name for name in cluster.lives if name != fallback)
+            operator = cluster.node(operator_node).administration
+            plan = await operator.stage({"action": "leave", "node": fallback})
             await operator.commit(plan["version"], force=False)
             with pytest.raises(InvalidRequest, match="still being copied"):
-                await cluster.node(keeper).administration.leave()
-            await cluster.wait_until(lambda: len(cluster.node(keeper).members.view.nodes) == 4)
-            with pytest.raises(InvalidRequest, match=f"{keeper} still stores 1 hints for other nodes"):
-                await cluster.node(keeper).administration.leave()
-            await cluster.restart(away, agreed=False)
+                await cluster.node(fallback).administration.leave()
+            await cluster.wait_until(lambda: len(cluster.node(fallback).members.view.nodes) == 4)
+            with pytest.raises(InvalidRequest, match=f"{fallback} still stores 1 hints for other nodes"):
+                await cluster.node(fallback).administration.leave()
+            await cluster.restart(absent, agreed=False)
             await cluster.wait_until(cluster.no_hints)
-            assert cluster.values(away, b"k") == [b"v"]
-            await cluster.node(keeper).administration.leave()
+            assert cluster.values(absent, b"k") == [b"v"]
+            await cluster.node(fallback).administration.leave()
 
     run(scenario())
 
 
 def test_a_plan_that_another_operator_has_changed_is_not_committed_unseen() -> None:
-    """What was looked at is committed, or nothing; a number alone takes whatever is staged."""
+    """A commit by plan name applies the reviewed plan or nothing. A version alone commits whatever is
+    staged."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", spares=1) as cluster:
@@ -121,7 +120,7 @@ def test_a_plan_that_another_operator_has_changed_is_not_committed_unseen() -> N
             await cluster.pass_s(0.5)
             with pytest.raises(InvalidRequest, match=f"the plan has changed from {seen['name']}"):
                 await mine.commit(seen["version"], force=False, plan_name=seen["name"])
-            # The same changes are the same plan, whoever stages them again.
+            # The same changes give the same plan name, whoever stages them.
             again = await mine.stage({"action": "join", "node": "n5"})
             assert again["name"] == changed["name"] != seen["name"]
             await mine.commit(again["version"], force=False, plan_name=again["name"])

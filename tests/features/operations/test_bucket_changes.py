@@ -1,4 +1,4 @@
-"""A bucket becomes exact while all nodes are up, and stays so until a change says otherwise."""
+"""A bucket becomes strongly consistent while all nodes are up, and stays so until explicitly changed."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at
 from tests.node.cluster import BUCKET, Cluster, run
 
-EXACT = BucketProperties(consistent=True)
+STRONG = BucketProperties(consistent=True)
 
 
-def test_a_bucket_with_keys_gets_another_n_and_becomes_exact_in_one_change():
+def test_a_bucket_with_keys_changes_n_and_becomes_strongly_consistent_in_one_step():
     async def scenario():
         async with Cluster(3) as cluster:
             for name in cluster.names:
@@ -23,19 +23,19 @@ def test_a_bucket_with_keys_gets_another_n_and_becomes_exact_in_one_change():
             await cluster.node("n2").bucket_changes.set_properties(
                 BUCKET, BucketProperties(n=2, consistent=True)
             )
-            assert cluster.node("n1").buckets.properties(BUCKET) == replace(EXACT, n=2, slots=True)
+            assert cluster.node("n1").buckets.properties(BUCKET) == replace(STRONG, n=2, slots=True)
             assert await call(cluster, "n3", "GET", "k") == bulk(b"v")
 
     run(scenario())
 
 
-def test_a_bucket_that_was_flushed_serves_as_soon_as_it_is_exact():
+def test_a_flushed_bucket_serves_as_soon_as_it_is_strongly_consistent():
     async def scenario():
         async with Cluster(3) as cluster:
             await call(cluster, "n1", "SADD", "k", "old")
             await call(cluster, "n1", "SMEMBERS", "k")
             await call(cluster, "n1", "FLUSHDB")
-            await cluster.node("n2").bucket_changes.set_properties(BUCKET, EXACT)
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, STRONG)
             assert [records_at(cluster, name) for name in cluster.names] == [{}] * 3
             cluster.crash("n3")
             await cluster.pass_s(1)
@@ -51,7 +51,7 @@ def test_all_nodes_must_be_up_for_a_copy():
             await cluster.set("n1", b"k", b"v")
             await cluster.isolate("n3")
             with pytest.raises(Unavailable, match=r"n3 cannot be reached.*; nothing was done"):
-                await cluster.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, STRONG)
             assert not cluster.node("n1").buckets.is_strong(BUCKET)
 
     run(scenario())
@@ -64,7 +64,7 @@ def test_all_nodes_must_be_up_for_a_copy():
         ({"updates": "anywhere"}, "updates cannot be combined with consistent"),
     ],
 )
-def test_changes_that_would_break_an_exact_bucket_are_refused(change, refusal):
+def test_properties_that_conflict_with_strong_consistency_are_refused(change, refusal):
     async def scenario():
         async with exact_cluster(1) as cluster:
             with pytest.raises(InvalidRequest, match=refusal):
@@ -73,28 +73,28 @@ def test_changes_that_would_break_an_exact_bucket_are_refused(change, refusal):
     run(scenario())
 
 
-def test_other_changes_leave_it_exact_and_a_later_plain_one_by_gossip_loses():
+def test_strong_consistency_survives_other_changes_and_newer_conflicting_gossip():
     async def scenario():
         async with exact_cluster(3) as cluster, Cluster(1) as other:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=60_000))
             await cluster.pass_s(1)
             assert await call(cluster, "n2", "SET", "k", "v") == OK
-            plain = other.node("n1").buckets
-            plain.set_properties(BUCKET, BucketProperties(), 1 << 63, ["consistent"])
-            plain.truncate(BUCKET, 1 << 63)
-            assert not cluster.node("n2").buckets.merge(plain.export())
+            other_buckets = other.node("n1").buckets
+            other_buckets.set_properties(BUCKET, BucketProperties(), 1 << 63, ["consistent"])
+            other_buckets.truncate(BUCKET, 1 << 63)
+            assert not cluster.node("n2").buckets.merge(other_buckets.export())
             await at_rest(cluster)
             assert await call(cluster, "n3", "TTL", "k") == b":60\r\n"
 
     run(scenario())
 
 
-def test_the_number_of_exact_buckets_is_limited(monkeypatch):
+def test_the_number_of_strongly_consistent_buckets_is_limited(monkeypatch):
     monkeypatch.setattr(bucket_changes, "BUCKETS_MAX", 1)
 
     async def scenario():
         async with exact_cluster(1) as cluster:
             with pytest.raises(LimitReached, match="strongly consistent buckets: the limit is 1"):
-                await cluster.node("n1").bucket_changes.set_properties(b"second", EXACT)
+                await cluster.node("n1").bucket_changes.set_properties(b"second", STRONG)
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""No plan and no property leaves a bucket without replicas."""
+"""No layout plan or bucket property may leave a bucket without replicas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of buckets, users and settings through different nodes affect only what they name."""
+"""Changes to buckets, users and settings through different nodes affect only the fields that they name."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from tests.node.cluster import BUCKET, Cluster, run
 EVENTS = "notify-keyspace-events"
 
 
-def change(one, node, bucket=BUCKET, *, only_unset=False, **changes):
-    return one.node(node).bucket_changes.change(bucket, changes, only_unset=only_unset)
+def change(cluster, node, bucket=BUCKET, *, only_unset=False, **changes):
+    return cluster.node(node).bucket_changes.change(bucket, changes, only_unset=only_unset)
 
 
 def properties(cluster, bucket=BUCKET):
@@ -33,9 +33,9 @@ def properties(cluster, bucket=BUCKET):
     return agreed
 
 
-def user(one, node, action, **fields):
+def change_user(cluster, node, action, **fields):
     order = msgspec.convert({"action": action, "name": "ann", **fields}, user_routes.UserOrder)
-    return user_routes.apply_order(logins(b"secret", node=one.node(node)), order)
+    return user_routes.apply_order(logins(b"secret", node=cluster.node(node)), order)
 
 
 def account(cluster):
@@ -43,8 +43,8 @@ def account(cluster):
     return agreed
 
 
-def stop_spreading(cluster):
-    """Only the exchanges of a change itself bring it to other nodes."""
+def stop_gossip(cluster):
+    """Stop periodic gossip, so that a change spreads only by the messages that it sends itself."""
     for name in cluster.names:
         cluster.node(name).members._running = False
         cluster.node(name).members._begin_round = lambda: None
@@ -53,14 +53,14 @@ def stop_spreading(cluster):
 def test_each_change_is_at_all_nodes_when_it_returns():
     async def scenario():
         async with Cluster(6) as cluster:
-            stop_spreading(cluster)
+            stop_gossip(cluster)
             await change(cluster, "n1", w=3)
             await change(cluster, "n6", siblings_max=10)
             assert properties(cluster) == BucketProperties(w=3, siblings_max=10)
             await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(r=1))
             assert properties(cluster) == BucketProperties(r=1)
-            await user(cluster, "n3", "add", read=["a"])
-            await user(cluster, "n4", "set", write=["b"])
+            await change_user(cluster, "n3", "add", read=["a"])
+            await change_user(cluster, "n4", "set", write=["b"])
             assert (account(cluster).read, account(cluster).write) == ((b"a",), (b"b",))
             await cluster.node("n5").settings.change(EVENTS, "Ex")
             assert {cluster.node(name).settings.get(EVENTS) for name in cluster.names} == {"Ex"}
@@ -68,17 +68,17 @@ def test_each_change_is_at_all_nodes_when_it_returns():
     run(scenario())
 
 
-def test_a_change_starts_from_what_the_other_nodes_know():
+def test_a_change_first_fetches_the_metadata_of_the_other_nodes():
     async def scenario():
         async with Cluster(3) as cluster:
-            stop_spreading(cluster)
+            stop_gossip(cluster)
             cluster.node("n1").buckets.set_properties(b"new", BucketProperties(lww=True))
             cluster.node("n1").buckets.set_properties(b"unused", BucketProperties(lww=True))
             cluster.node("n1").users.put(Account("ann", 1))
             with pytest.raises(InvalidRequest, match="resolver cannot be combined with lww"):
                 await change(cluster, "n2", b"new", resolver="oldest")
             with pytest.raises(ProblemError, match="already"):
-                await user(cluster, "n2", "add")
+                await change_user(cluster, "n2", "add")
             assert await cluster.node("n2").bucket_changes.remove(b"unused")
 
     run(scenario())
@@ -143,12 +143,12 @@ def test_a_removed_bucket_stays_removed_after_a_change_at_a_cut_off_node():
 def test_the_doctor_reports_conflicting_changes_until_the_property_is_set_again():
     async def scenario():
         async with Cluster(3) as cluster:
-            await user(cluster, "n1", "add")
+            await change_user(cluster, "n1", "add")
             await cluster.isolate("n3")
             await change(cluster, "n1", lww=True)
             await change(cluster, "n3", resolver="oldest")
-            await user(cluster, "n1", "set", read=["a"] * 200)
-            await user(cluster, "n3", "set", admin=["b"] * 200)
+            await change_user(cluster, "n1", "set", read=["a"] * 200)
+            await change_user(cluster, "n3", "set", admin=["b"] * 200)
             await cluster.heal()
             await cluster.pass_s(1)
             (_, bucket, _), (_, users, remedy) = conflict_findings(cluster.node("n2"))
@@ -156,7 +156,7 @@ def test_the_doctor_reports_conflicting_changes_until_the_property_is_set_again(
             assert users.startswith("1 user has lost permissions,")
             assert "ann" not in users + remedy
             await change(cluster, "n1", lww=False)
-            await user(cluster, "n3", "set", admin=[])
+            await change_user(cluster, "n3", "set", admin=[])
             assert [*conflict_findings(cluster.node("n2"))] == []
 
     run(scenario())
@@ -185,11 +185,11 @@ def test_a_restored_property_loses_to_any_change():
 def test_a_user_stays_removed_after_a_change_at_a_cut_off_node():
     async def scenario():
         async with Cluster(3) as cluster:
-            await user(cluster, "n1", "add", read=["pay"])
+            await change_user(cluster, "n1", "add", read=["pay"])
             await cluster.isolate("n3")
-            await user(cluster, "n1", "remove")
+            await change_user(cluster, "n1", "remove")
             await cluster.pass_s(1)
-            await user(cluster, "n3", "set", requests_per_second=100)
+            await change_user(cluster, "n3", "set", requests_per_second=100)
             await cluster.heal()
             await cluster.pass_s(1)
             assert account(cluster) is None
@@ -200,11 +200,11 @@ def test_a_user_stays_removed_after_a_change_at_a_cut_off_node():
 def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
     async def scenario():
         async with Cluster(1) as cluster:
-            await user(cluster, "n1", "add", read=["pay"])
+            await change_user(cluster, "n1", "add", read=["pay"])
             slow = logins(b"secret", node=cluster.node("n1"))
 
             async def hash_password(password):
-                await user(cluster, "n1", "remove")
+                await change_user(cluster, "n1", "remove")
                 return b"hash"
 
             slow.hash_password = hash_password
@@ -215,14 +215,14 @@ def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
     run(scenario())
 
 
-def test_a_restore_sees_the_users_of_other_nodes_and_tells_them_its_settings():
+def test_a_restore_sees_the_users_of_other_nodes_and_sends_them_its_settings():
     async def scenario():
         async with Cluster(2) as source:
-            await user(source, "n1", "add")
+            await change_user(source, "n1", "add")
             await source.node("n1").settings.change(EVENTS, "Ex")
             tables = source.node("n1").users.export(), source.node("n1").settings.export()
         async with Cluster(2) as cluster:
-            stop_spreading(cluster)
+            stop_gossip(cluster)
             cluster.node("n1").users.put(Account("bob", 1))
             node = cluster.node("n2")
             restored = await ConfigRestorer(node, node.users, node.settings, has_secret=True).restore(

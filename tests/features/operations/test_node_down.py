@@ -15,14 +15,14 @@ PAIRS = [word for key in KEYS for word in (key, key)]
 KINDS = ["consistent", "together", "slots"]
 
 
-async def values_at(one, name):
-    client = one.connect(name)
+async def values_at(cluster, name):
+    client = cluster.connect(name)
     return [(await client.call(b"GET", key)).split()[-1] for key in KEYS]
 
 
 @pytest.mark.parametrize("count", [3, 6])
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_empty_bucket_is_converted_and_later_removed_without_a_node(count, kind):
+def test_an_empty_bucket_is_converted_and_later_removed_while_a_node_is_down(count, kind):
     async def scenario():
         async with Cluster(count, engine="log") as cluster:
             await cluster.kill("n1")
@@ -74,7 +74,7 @@ def test_a_conversion_is_refused_at_once_if_the_absent_node_may_matter(reason):
 
 
 @pytest.mark.parametrize("command", [(b"DBSIZE",), (b"KEYS", b"*"), (b"FLUSHDB",)])
-def test_commands_on_a_whole_bucket_outlast_a_frozen_node(command):
+def test_commands_on_a_whole_bucket_succeed_despite_a_frozen_node(command):
     async def scenario(bed):
         client = bed.client(node=0)
         await client.ask(KEYS[0], b"MSET", *PAIRS)
@@ -84,9 +84,9 @@ def test_commands_on_a_whole_bucket_outlast_a_frozen_node(command):
         await bed.settle()
         return reply, await bed.client(node=3).ask(KEYS[0], b"EXISTS", *KEYS)
 
-    reply, left = measure(scenario, steady(nodes=7))
+    reply, existing = measure(scenario, steady(nodes=7))
     if command[0] == b"DBSIZE":
         assert reply == len(KEYS)
     elif command[0] == b"KEYS":
         assert sorted(reply) == sorted(KEYS)
-    assert left == (0 if command[0] == b"FLUSHDB" else len(KEYS))
+    assert existing == (0 if command[0] == b"FLUSHDB" else len(KEYS))

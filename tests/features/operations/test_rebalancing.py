@@ -1,4 +1,4 @@
-"""A move as the cluster sees it: figures add up, who does not answer is named, a limit holds everywhere."""
+"""Cluster-wide rebalancing status: summed statistics, unresponsive nodes, and the rate limit."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.node.cluster import Cluster, run
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
-def test_parts_of_all_nodes_add_up() -> None:
+def test_statistics_of_all_nodes_add_up() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             overview = cluster.node("n1").administration._rebalancing
             assert len(await overview.statistics_by_process()) == 3
-            found = overview.document_of(
+            document = overview.document_of(
                 {
                     N1: RebalancingStatistics(
                         partitions_total=4, partitions_done=1, bytes=10, bytes_total=100, surplus=2
@@ -33,11 +33,17 @@ def test_parts_of_all_nodes_add_up() -> None:
                     N3: None,
                 }
             )
-            wanted = {"partitions_total": 6, "partitions_done": 3, "keys": 7, "bytes": 15, "bytes_total": 105}
-            assert {name: found[name] for name in wanted} == wanted
-            # The layout is settled, and n1 has data to give back.
-            assert (found["running"], found["step"], found["left_ms"]) == (True, "settled", None)
-            assert [node["up"] for node in found["nodes"]] == [True, True, False]
+            expected = {
+                "partitions_total": 6,
+                "partitions_done": 3,
+                "keys": 7,
+                "bytes": 15,
+                "bytes_total": 105,
+            }
+            assert {name: document[name] for name in expected} == expected
+            # The layout is settled, but n1 still has data to hand off.
+            assert (document["running"], document["step"], document["left_ms"]) == (True, "settled", None)
+            assert [node["up"] for node in document["nodes"]] == [True, True, False]
 
     run(scenario())
 
@@ -47,8 +53,10 @@ def test_the_time_left_is_that_of_the_node_that_finishes_last(rate: int, left_ms
     """A node that is not copying yet is assumed to become as fast as the fastest."""
     members = Mock()
     members.state.layout = Mock(is_settled=False, step=COPYING)
-    moves = Mock(bytes_per_second_max=0)
-    overview = RebalancingOverview(members=members, moves=moves, peers=Mock(), amount_of=Mock(), timeout_ms=1)
+    rebalancing = Mock(bytes_per_second_max=0)
+    overview = RebalancingOverview(
+        members=members, moves=rebalancing, peers=Mock(), amount_of=Mock(), timeout_ms=1
+    )
     replies = {
         N1: RebalancingStatistics(bytes_total=200, bytes_per_second=100),
         N2: RebalancingStatistics(bytes_total=1000, bytes_per_second=rate),
@@ -59,28 +67,29 @@ def test_the_time_left_is_that_of_the_node_that_finishes_last(rate: int, left_ms
     assert overview.document_of(replies)["left_ms"] is None
 
 
-def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
+def test_the_rate_limit_is_set_on_all_nodes_or_the_error_names_those_it_missed() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             overview = cluster.node("n1").administration._rebalancing
-            free_ms = overview.takes_ms(1 << 30)
+            unlimited_ms = overview.takes_ms(1 << 30)
             assert (await overview.limit(1000))["bytes_per_second_max"] == 1000
             assert [
-                part.bytes_per_second_max for part in (await overview.statistics_by_process()).values()
+                statistics.bytes_per_second_max
+                for statistics in (await overview.statistics_by_process()).values()
             ] == [1000] * 3
             assert overview.takes_ms(5000) == 5000
             await cluster.isolate("n3")
-            with pytest.raises(Unavailable, match="set on all nodes except n3") as missed:
+            with pytest.raises(Unavailable, match="set on all nodes except n3") as raised:
                 await overview.limit(0)
-            assert missed.value.maybe_applied
-            assert overview.takes_ms(1 << 30) == free_ms
+            assert raised.value.maybe_applied
+            assert overview.takes_ms(1 << 30) == unlimited_ms
             assert cluster.node("n3").rebalancing.statistics().bytes_per_second_max == 1000
             await cluster.heal()
 
     run(scenario())
 
 
-def test_question_that_is_none_changes_nothing() -> None:
+def test_a_malformed_request_changes_nothing() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             overview = cluster.node("n1").administration._rebalancing

@@ -1,4 +1,4 @@
-"""What a node tells of itself and of the layout: the state as it is, and addresses of who is up."""
+"""A node's status and layout documents report its current state, and the addresses of live nodes."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from sadik.client.routes import Routes
 from tests.node.cluster import Cluster, run
 
 
-def test_status_follows_the_node() -> None:
+def test_status_reflects_the_current_state_of_the_node() -> None:
     async def scenario() -> None:
         async with Cluster(2, zones=("a", "b")) as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=2)).ok
-            found = cluster.node("n2").about.status()
-            assert json.loads(json.dumps(found)) == found
-            wanted = {
+            status = cluster.node("n2").about.status()
+            assert json.loads(json.dumps(status)) == status
+            expected = {
                 "node": "n2",
                 "zone": "b",
                 "members": 2,
@@ -22,8 +22,8 @@ def test_status_follows_the_node() -> None:
                 "keys": 1,
                 "in_layout": True,
             }
-            assert {name: found[name] for name in wanted} == wanted
-            assert found["peer"] == "127.0.0.1:7001"
+            assert {name: status[name] for name in expected} == expected
+            assert status["peer"] == "127.0.0.1:7001"
             cluster.crash("n1")
             await cluster.wait_until(lambda: cluster.node("n2").about.status()["live_members"] == 1)
             assert (await cluster.set("n2", b"k", b"w", w=1)).ok
@@ -32,8 +32,8 @@ def test_status_follows_the_node() -> None:
     run(scenario())
 
 
-def test_clients_learn_where_each_partition_is_and_who_is_down() -> None:
-    """A client asks the first owner that is up: a wrong word here is a hop for every request."""
+def test_the_client_layout_has_the_primaries_of_each_partition_and_their_liveness() -> None:
+    """A client contacts the first live primary, so a wrong entry costs an extra hop on every request."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -42,12 +42,12 @@ def test_clients_learn_where_each_partition_is_and_who_is_down() -> None:
             await cluster.wait_until(
                 lambda: [node["up"] for node in about.client_layout(b"0")["nodes"]] == [1, 1, 0]
             )
-            found = about.client_layout(b"0")
-            view, routes = cluster.node("n1").members.view, Routes.decode(json.dumps(found).encode())
+            document = about.client_layout(b"0")
+            view, routes = cluster.node("n1").members.view, Routes.decode(json.dumps(document).encode())
             for key in (b"key-%d" % number for number in range(50)):
-                places = [routes.nodes[number].node for number in routes.primaries(cluster.digest(key))]
-                assert places == list(view.preference(view.partition_of(cluster.digest(key)), 3))
-            assert found["cluster_id"] == about.status()["cluster_id"]
+                primaries = [routes.nodes[number].node for number in routes.primaries(cluster.digest(key))]
+                assert primaries == list(view.preference(view.partition_of(cluster.digest(key)), 3))
+            assert document["cluster_id"] == about.status()["cluster_id"]
             assert about.layout()["nodes"][0]["peer"] == "127.0.0.1:7000"
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Which quorums a stop would take, for layouts, buckets and nodes in every state."""
+"""Which quorums are lost if a node stops, for various layouts, buckets and node states."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ def lost(
     behind: Collection[int] = (),
     bucket: BucketProperties = DEFAULT,
 ) -> str:
-    """What the stop of a node takes from a bucket; nodes are numbers of ``layout.all_nodes``."""
+    """Describe the quorum that a bucket loses if a node stops. Nodes are indexes of ``layout.all_nodes``."""
     names = layout.all_nodes
     up = [name for number, name in enumerate(names) if number not in down]
-    late = [names[number] for number in behind]
-    return dict(losses(names[node], layout, Availability(up, late), [(b"b", bucket)])).get(b"b", "")
+    lagging = [names[number] for number in behind]
+    return dict(losses(names[node], layout, Availability(up, lagging), [(b"b", bucket)])).get(b"b", "")
 
 
 def test_nodes_that_stop_together_count_as_one_stop() -> None:
-    """If the others counted as down already, the last of them would seem to make nothing worse."""
+    """If the others already counted as down, stopping the last of them would seem to cause no new loss."""
     layout = layout_of(nodes_of(3))
     node, *others = names = layout.all_nodes
     buckets = [(b"b", BucketProperties(w=1, r=1))]
@@ -46,14 +46,14 @@ def test_nodes_that_stop_together_count_as_one_stop() -> None:
     )
 
 
-def test_who_takes_part_is_told_by_reports() -> None:
-    """A node that is up may still refuse writes, or lack what others have acknowledged."""
+def test_down_and_lagging_nodes_are_derived_from_their_reports() -> None:
+    """A node that is up may still refuse writes, or lack acknowledged ones."""
     report = {
         "status": {"writable": True},
         "hints": {"owners": []},
         "repair": {"complete": True},
     }
-    odd = {
+    impaired_reports = {
         "b": None,
         "c": {**report, "status": {"writable": False}},
         "d": {**report, "hints": {"owners": [{"owner": "e"}]}},
@@ -65,7 +65,7 @@ def test_who_takes_part_is_told_by_reports() -> None:
     members[7]["since_ms"] = 49_000
     overview = {
         "time_ms": 50_000,
-        "nodes": [{"node": name, "report": odd.get(name, report)} for name in "abcdefgh"],
+        "nodes": [{"node": name, "report": impaired_reports.get(name, report)} for name in "abcdefgh"],
     }
     down, behind = impairments(members, overview)
     assert down == {"a": "a is down", "b": "b has not reported yet", "c": "c refuses writes"}
@@ -76,22 +76,22 @@ def test_who_takes_part_is_told_by_reports() -> None:
     }
 
 
-def test_one_of_three_may_stop_and_a_second_may_not() -> None:
+def test_one_of_three_nodes_may_stop_and_a_second_may_not() -> None:
     """The default: two of three replicas for a read and a write."""
     layout = layout_of(nodes_of(3))
     assert lost(layout, 0) == ""
     assert lost(layout, 0, down=[1]) == "1 live replica (it needs 2)"
 
 
-def test_nothing_is_lost_that_is_lost_already() -> None:
-    """A node that is down may be stopped, whatever the others lack."""
+def test_stopping_a_node_that_is_already_down_loses_nothing() -> None:
+    """This holds whatever the state of the other nodes."""
     layout = layout_of(nodes_of(3))
     assert lost(layout, 1, down=[1]) == ""
     assert lost(layout, 1, down=[0, 1]) == ""
 
 
-def test_a_node_that_is_being_sent_what_it_missed_is_no_copy() -> None:
-    """It would answer; but of what was written while it was away one copy would be left."""
+def test_a_node_that_is_catching_up_does_not_count_as_an_up_to_date_replica() -> None:
+    """It would respond, but writes from during its absence would be left with one copy."""
     layout = layout_of(nodes_of(3))
     expected = "1 up-to-date replica (it needs 2)"
     assert lost(layout, 0, behind=[1]) == expected
@@ -99,23 +99,24 @@ def test_a_node_that_is_being_sent_what_it_missed_is_no_copy() -> None:
     assert lost(layout, 1, behind=[0, 1]) == expected
 
 
-def test_fallbacks_answer_and_are_no_copies() -> None:
-    """Of five nodes two others stand in for those that are down; what they have was written since."""
+def test_fallbacks_count_as_live_but_not_as_up_to_date_replicas() -> None:
+    """With five nodes, two fallbacks replace the two down ones, but they hold only the writes since then."""
     layout = layout_of(nodes_of(5))
-    found = lost(layout, 0, down=[1])
-    both = int(((layout.assignment == 0).any(axis=1) & (layout.assignment == 1).any(axis=1)).sum())
-    assert found == f"1 up-to-date replica in {both} of 64 partitions (it needs 2)"
+    loss = lost(layout, 0, down=[1])
+    shared_partitions = int(
+        ((layout.assignment == 0).any(axis=1) & (layout.assignment == 1).any(axis=1)).sum()
+    )
+    assert loss == f"1 up-to-date replica in {shared_partitions} of 64 partitions (it needs 2)"
 
 
-def test_few_nodes() -> None:
-    """One or two nodes have nobody who could stand in."""
+def test_clusters_of_one_or_two_nodes_have_no_fallbacks() -> None:
     assert lost(layout_of(nodes_of(1)), 0) == "0 live replicas (it needs 1)"
     assert lost(layout_of(nodes_of(2)), 0) == "1 live replica (it needs 2)"
     assert lost(layout_of(nodes_of(2)), 0, bucket=BucketProperties(r=1, w=1)) == ""
 
 
-def test_each_bucket_by_its_own_quorums() -> None:
-    """Four nodes, so that one can stand in for the node that stops."""
+def test_each_bucket_is_checked_against_its_own_quorums() -> None:
+    """With four nodes, one can be the fallback for the node that stops."""
     layout = layout_of(nodes_of(4))
     assert lost(layout, 0, bucket=BucketProperties(w=3)) == ""
     assert (
@@ -132,7 +133,7 @@ def test_each_bucket_by_its_own_quorums() -> None:
 
 
 def test_quorums_by_site() -> None:
-    """Four copies in two sites of two nodes: a site with one of its two has no majority of its own."""
+    """Four replicas in two sites of two nodes: a site with one live node has no local majority."""
     layout = layout_of(nodes_of(4, zones=2), replicas=4)
     by_site = BucketProperties(n=4, r="each", w="local")
     assert lost(layout, 0, bucket=by_site) == "1 answering site (it needs 2)"
@@ -142,8 +143,8 @@ def test_quorums_by_site() -> None:
     assert "1 answering site" in lost(large, 0, down=[2], bucket=BucketProperties(n=6, r="local", w="each"))
 
 
-def test_while_data_moves_the_new_replicas_count_for_writes() -> None:
-    """A write needs its quorum by both layouts; and its fallbacks are those of either."""
+def test_during_rebalancing_the_new_replicas_count_for_writes() -> None:
+    """A write needs its quorum in both layouts, and may use the fallbacks of either."""
     old = layout_of(nodes_of(3))
     fresh = tuple(LayoutNode(NodeId(f"m{number}"), "", "", 100) for number in range(3))
     new = replace(layout_of(fresh), version=2, step=COPYING, before=old)
@@ -157,8 +158,8 @@ def test_while_data_moves_the_new_replicas_count_for_writes() -> None:
         assert lost(new, 0, down=[1], bucket=BucketProperties(w=w)) == "1 live new replica (it needs 2)"
 
 
-def test_a_node_beside_the_layout_takes_nothing() -> None:
-    """Nor does any stop while there is no layout yet."""
+def test_stopping_a_node_outside_the_layout_loses_nothing() -> None:
+    """Neither does any stop before the first layout exists."""
     layout = layout_of(nodes_of(3))
     up = [*layout.names, NodeId("spare")]
     assert list(losses(NodeId("spare"), layout, Availability(up), [(b"b", DEFAULT)])) == []
@@ -167,34 +168,34 @@ def test_a_node_beside_the_layout_takes_nothing() -> None:
 
 @settings(max_examples=100)
 @given(clusters(), st.data())
-def test_against_the_rules_written_out(nodes: tuple[LayoutNode, ...], data: st.DataObject) -> None:
-    """Partition by partition: who answers, and who has everything."""
+def test_losses_match_a_naive_model(nodes: tuple[LayoutNode, ...], data: st.DataObject) -> None:
+    """For each partition, the model counts the replicas that respond and those that are up to date."""
     layout = layout_of(nodes, 16)
-    everybody = range(len(nodes))
-    node = data.draw(st.sampled_from(everybody))
-    down = data.draw(st.sets(st.sampled_from(everybody)))
-    behind = data.draw(st.sets(st.sampled_from(everybody)))
+    node_numbers = range(len(nodes))
+    node = data.draw(st.sampled_from(node_numbers))
+    down = data.draw(st.sets(st.sampled_from(node_numbers)))
+    behind = data.draw(st.sets(st.sampled_from(node_numbers)))
     n = data.draw(st.integers(1, 4))
     quorums = st.one_of(st.none(), st.integers(1, n))
     bucket = BucketProperties(n=n, r=data.draw(quorums), w=data.draw(quorums))
     width = min(n, len(nodes))
-    asked = [min(number or width // 2 + 1, width) for number in (bucket.r, bucket.w)]
-    up = set(everybody) - down
-    spoiled = 0
+    required = [min(number or width // 2 + 1, width) for number in (bucket.r, bucket.w)]
+    up = set(node_numbers) - down
+    affected_partitions = 0
     for row in layout.order.tolist():
         answering = [min(width, len(live)) for live in (up, up - {node})]
         copies = [len({*row[:width]} & live - (behind - {node})) for live in (up, up - {node})]
-        is_mute = answering[1] < min(answering[0], max(asked))
-        is_thin = copies[1] < min(copies[0], max(1, min(max(asked), width - 1)))
-        spoiled += is_mute or is_thin
-    found = lost(layout, node, down=down, behind=behind, bucket=bucket)
-    assert bool(found) == bool(spoiled)
+        lacks_responses = answering[1] < min(answering[0], max(required))
+        lacks_copies = copies[1] < min(copies[0], max(1, min(max(required), width - 1)))
+        affected_partitions += lacks_responses or lacks_copies
+    loss = lost(layout, node, down=down, behind=behind, bucket=bucket)
+    assert bool(loss) == bool(affected_partitions)
 
 
 @given(st.data())
 @settings(max_examples=60, deadline=None)
 def test_a_loss_without_a_temporary_part_remains_when_all_nodes_are_back(data: st.DataObject) -> None:
-    """And a healthy cluster has no temporary loss, so a wait ends."""
+    """Also, a healthy cluster has no temporary loss, so waiting for one to end terminates."""
     layout = layout_of(nodes_of(data.draw(st.integers(1, 5))))
     names, size = layout.all_nodes, st.integers(1, 3)
     bucket = BucketProperties(n=data.draw(size), w=data.draw(size), pw=data.draw(st.integers(0, 3)))

@@ -1,4 +1,4 @@
-"""Further processes for the nodes of a cluster in one event loop. The test takes the supervisor's part."""
+"""Extra processes for the nodes of a cluster in one event loop. The test acts as the supervisor."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEYS = [b"key%d" % number for number in range(100)]
 
 
 async def start_process(cluster: Cluster, node: str, number: int) -> str:
-    """Start a further process of a node, on its disk or on a new one; returns its name."""
+    """Start an extra process of a node, on its existing disk or a new one, and return its name."""
     name, first = process_name(node, number), cluster.configs[node]
     if name not in cluster.configs:
         peer = Address("127.0.0.1", first.peer.port + 100 * number)
@@ -28,7 +28,7 @@ async def start_process(cluster: Cluster, node: str, number: int) -> str:
 
 
 def scaler_of(cluster: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> ProcessScaler:
-    """The decisions of a node's first process. A process has a directory if it has a disk."""
+    """Create the scaler of a node's first process. A process has a directory if it has a simulated disk."""
     entropy = SeededEntropy(cluster.names.index(node))
 
     async def disk() -> tuple[int, int]:
@@ -40,7 +40,7 @@ def scaler_of(cluster: Cluster, node: str, wanted: int, free_bytes: int = 1 << 4
 
 
 async def step(cluster: Cluster, node: str, scaler: ProcessScaler) -> None:
-    """Let the first process decide, start the processes that it needs, and let a moment pass."""
+    """Run one step of the scaler, start the processes that it needs, and let 0.1 s pass."""
     await scaler.step()
     for number in sorted(scaler.needed):
         if process_name(node, number) not in cluster.lives:
@@ -49,7 +49,7 @@ async def step(cluster: Cluster, node: str, scaler: ProcessScaler) -> None:
 
 
 async def arrange(cluster: Cluster, **counts: int) -> None:
-    """Give nodes these numbers of processes, all at the same time, and wait until the data has moved."""
+    """Scale nodes to these numbers of processes concurrently, and wait until the data has moved."""
     scalers = {node: scaler_of(cluster, node, count) for node, count in counts.items()}
     for _ in range(1000):
         for node, scaler in scalers.items():

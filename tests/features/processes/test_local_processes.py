@@ -1,4 +1,4 @@
-"""Orders for all processes of a node, and the operator's commands about such a node."""
+"""Commands sent to all processes of a node, and operator commands for a multi-process node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.features.processes.stories import KEYS, arrange, fill, held, values
 from tests.node.cluster import Cluster, run
 
 
-def test_orders_reach_the_other_processes_of_the_node_only() -> None:
+def test_process_commands_reach_only_the_other_processes_of_the_same_node() -> None:
     def refuse() -> None:
         raise InvalidRequest("not now")
 
@@ -69,8 +69,8 @@ def test_a_node_joins_is_replaced_and_is_removed_with_all_its_processes() -> Non
     run(scenario())
 
 
-def test_a_node_has_one_vote() -> None:
-    """Two small nodes replace a large one that is dead."""
+def test_a_node_has_one_vote_however_many_processes_it_has() -> None:
+    """Two single-process nodes can remove a dead node of five processes from the layout."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -86,7 +86,7 @@ def test_a_node_has_one_vote() -> None:
     run(scenario())
 
 
-def test_all_processes_hear_of_a_change_at_once() -> None:
+def test_all_processes_learn_of_a_change_without_a_gossip_round() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             await arrange(cluster, n1=6)

@@ -13,7 +13,7 @@ from sadik.features.processes import process_directories as directories
 FILES = SystemFiles()
 
 
-def test_record_is_stored_and_goes_with_the_last_further_process(tmp_path: Path) -> None:
+def test_record_is_stored_and_is_deleted_with_the_last_extra_process(tmp_path: Path) -> None:
     root = str(tmp_path)
     directories.write(FILES, root, 1, {3, 2})
     text = '{\n  "format": 1,\n  "processes": 1,\n  "directories": [\n    2,\n    3\n  ]\n}\n'
@@ -31,7 +31,7 @@ def test_record_is_stored_and_goes_with_the_last_further_process(tmp_path: Path)
         ('{"format": 2}', "has format 2; this Sadik version reads up to 1"),
     ],
 )
-def test_record_that_cannot_be_read(tmp_path: Path, text: str, reason: str) -> None:
+def test_unreadable_record_is_refused(tmp_path: Path, text: str, reason: str) -> None:
     (tmp_path / "PROCESSES").write_text(text)
     with pytest.raises(WrongFormat, match=reason):
         directories.read(FILES, str(tmp_path))

@@ -1,4 +1,4 @@
-"""Commands that one node has another node run."""
+"""Commands that one node forwards to another."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.api.resp_node import bulk
 from tests.node.cluster import Cluster, run
 
 
-def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
+def test_a_read_is_forwarded_to_a_replica_and_runs_locally_if_that_fails() -> None:
     calls = []
 
     def fail(*arguments):
@@ -36,7 +36,7 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
 
 
 @pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
-def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
+def test_a_malformed_reply_leaves_the_outcome_unknown(payload: bytes) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             (key,), client = cluster.keys_of(["n2"]), cluster.connect("n1")
@@ -48,11 +48,11 @@ def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
     run(scenario())
 
 
-def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
-    left, end_s = [], 0.0
+def test_a_misrouted_call_is_retried_while_at_least_one_tick_remains() -> None:
+    remaining_ms, end_s = [], 0.0
 
     def refuse(clients, sent, answer):
-        left.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
+        remaining_ms.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
         raise Misrouted("not here")
 
     async def scenario() -> None:
@@ -64,10 +64,10 @@ def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
                 await result_of(partial(cluster.node("n1").forwarder.forward_calls, "n2", [], 120, ()))
 
     run(scenario())
-    assert left == [120, 70, 20]
+    assert remaining_ms == [120, 70, 20]
 
 
-def test_messages_beyond_the_limit_wait_for_their_turn() -> None:
+def test_calls_beyond_the_in_flight_limit_are_queued() -> None:
     async def scenario() -> None:
         async with Cluster(2) as cluster:
             answers, replies = [], []
@@ -139,7 +139,7 @@ def test_the_messages_for_versions_before_0_4_are_refused(kind: int, error: str)
     run(scenario())
 
 
-def test_the_longest_time_limit_works_at_every_node() -> None:
+def test_the_maximum_timeout_works_at_every_node() -> None:
     async def scenario() -> None:
         async with Cluster(4) as cluster:
             for client in map(cluster.connect, cluster.names):

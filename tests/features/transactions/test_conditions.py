@@ -1,4 +1,4 @@
-"""Conditions of writes: between nodes, and as the option ONLY of SADIK.PUT and SADIK.DEL."""
+"""Conditional writes: in messages between nodes, and as the ONLY option of SADIK.PUT and SADIK.DEL."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from tests.features.consistent.stories import call, exact_cluster, replicas_of
 from tests.node.cluster import Cluster, run
 
 
-def test_earlier_versions_and_this_one_read_each_other():
-    """Their messages end before ``condition`` and ``version``."""
+def test_write_messages_are_compatible_with_earlier_versions():
+    """The messages of earlier versions lack the last fields, ``condition`` and ``version``."""
     request = WriteRequest(b"0", b"k", b"v", None, b"", None, None, 100, None, 7)
     for message in (request, WriteReply(b"context")):
         kind = type(message)
-        fields = [(one.name, one.type) for one in msgspec.structs.fields(kind)[:-1]]
+        fields = [(field.name, field.type) for field in msgspec.structs.fields(kind)[:-1]]
         earlier = decoded(encode(message), msgspec.defstruct("Earlier", fields, bases=(Packed,), frozen=True))
         assert decoded(encode(earlier), kind) == message
 
 
-def test_node_that_takes_the_bucket_for_plain_writes_nothing():
+def test_a_node_that_sees_the_bucket_as_eventually_consistent_refuses_a_condition():
     async def scenario():
         async with Cluster(1) as cluster:
             write = cluster.plain("n1").write
@@ -42,44 +42,44 @@ def test_node_that_takes_the_bucket_for_plain_writes_nothing():
     run(scenario())
 
 
-async def context_of(one, name, key="k"):
-    return Parser(1 << 20).feed(await call(one, name, "SADIK.GET", key))[0][0]
+async def context_of(cluster, name, key="k"):
+    return Parser(1 << 20).feed(await call(cluster, name, "SADIK.GET", key))[0][0]
 
 
-def test_only_decides_at_every_node():
+def test_the_only_option_is_enforced_through_every_node():
     async def scenario():
         async with exact_cluster(4) as cluster:
             for name in cluster.names:
 
-                async def holds(command, context, only, name=name):
+                async def is_applied(command, context, only, name=name):
                     value = ["7"] if command == "PUT" else []
                     reply = await call(cluster, name, f"SADIK.{command}", "k", context, *value, "only", only)
                     assert reply.startswith((b"$", b"-CONDITION ")), reply
                     return reply.startswith(b"$")
 
-                assert not await holds("PUT", "", "known")
-                assert not await holds("DEL", "", "known")
-                assert await holds("PUT", "", "unchanged")
-                assert not await holds("PUT", "", "new")
-                assert not await holds("PUT", "", "unchanged")
+                assert not await is_applied("PUT", "", "known")
+                assert not await is_applied("DEL", "", "known")
+                assert await is_applied("PUT", "", "unchanged")
+                assert not await is_applied("PUT", "", "new")
+                assert not await is_applied("PUT", "", "unchanged")
                 seen = await context_of(cluster, name)
-                assert await holds("PUT", seen, "unchanged")
-                assert not await holds("PUT", seen, "unchanged")
+                assert await is_applied("PUT", seen, "unchanged")
+                assert not await is_applied("PUT", seen, "unchanged")
                 seen = await context_of(cluster, name)
                 await call(cluster, name, "INCR", "k")
-                assert not await holds("DEL", seen, "unchanged")
+                assert not await is_applied("DEL", seen, "unchanged")
                 assert await call(cluster, name, "GET", "k") == b"$1\r\n8\r\n"
                 seen = await context_of(cluster, name)
-                assert await holds("DEL", seen, "unchanged")
-                assert not await holds("PUT", seen, "unchanged")
-                assert await holds("PUT", "", "new")
-                assert await holds("DEL", "", "known")
+                assert await is_applied("DEL", seen, "unchanged")
+                assert not await is_applied("PUT", seen, "unchanged")
+                assert await is_applied("PUT", "", "new")
+                assert await is_applied("DEL", "", "known")
                 assert await call(cluster, name, "EXISTS", "k") == b":0\r\n"
 
     run(scenario())
 
 
-def test_wrong_conditions_write_nothing():
+def test_invalid_conditions_write_nothing():
     async def scenario():
         async with exact_cluster(3) as cluster:
             await call(cluster, "n1", "SADD", "set", "a")
@@ -109,16 +109,16 @@ def test_wrong_conditions_write_nothing():
 
 @pytest.mark.parametrize("words", [(b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"), (b"SETNX", b"k", b"v")])
 @pytest.mark.parametrize("has_noticed", [False, True])
-def test_old_copy_does_not_make_a_condition_fail(words, has_noticed):
+def test_a_stale_replica_does_not_make_a_condition_fail(words, has_noticed):
     """The connection asks for fast reads, and the majority may have deleted the key."""
 
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            await call(cluster, owner, "SET", "k", "v")
-            client = cluster.connect(owner)
+            leader = replicas_of(cluster, b"k")[0]
+            await call(cluster, leader, "SET", "k", "v")
+            client = cluster.connect(leader)
             await client.call(b"SADIK.QUORUM", b"R", b"1")
-            cluster.cut(owner)
+            cluster.cut(leader)
             await cluster.pass_s(3 if has_noticed else 0)
             assert (await client.call(*words)).startswith(b"-UNAVAILABLE")
 

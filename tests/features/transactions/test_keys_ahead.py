@@ -22,11 +22,13 @@ def test_short_long_missing_repeated_and_unreadable_keys():
                 transaction = coordinator.replication_of(b"0").begin(bucket, DEFAULT, RemoteCopies())
                 if is_ahead:
                     transaction.read_ahead(keys)
-                found = map(transaction.key, [*keys[:10], b"unannounced", *keys[12:]])
-                return [(record.digest, record.name, record.encoded, record.readable) for record in found]
+                key_records = map(transaction.key, [*keys[:10], b"unannounced", *keys[12:]])
+                return [
+                    (record.digest, record.name, record.encoded, record.readable) for record in key_records
+                ]
 
             spoil(cluster, "n1", records(False)[8][0])
             assert records(True) == records(False)
-            assert [at for at, record in enumerate(records(True)) if not record[3]] == [8]
+            assert [index for index, record in enumerate(records(True)) if not record[3]] == [8]
 
     run(scenario())

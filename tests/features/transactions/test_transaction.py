@@ -1,4 +1,4 @@
-"""What no client can see of a transaction: undoing, the end of a run, and the check before a commit."""
+"""Transaction internals that clients cannot see: undo, closing a run, and validation before a commit."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from tests.node.cluster import Cluster, run
 FIELDS = {b"a": b"1", b"b": b"2"}
 
 
-def play(story: Callable[[Cluster], Awaitable[None]]) -> None:
-    """Run a story on one node that has a string, a hash and a list. Both collections are in memory."""
+def run_scenario(scenario: Callable[[Cluster], Awaitable[None]]) -> None:
+    """Run a scenario on one node that has a string, a hash and a list. Both collections are cached."""
 
-    async def whole() -> None:
+    async def main() -> None:
         async with Cluster(1) as cluster:
             for words in ("SET k old", "HSET h a 1 b 2", "HLEN h", "RPUSH q x y", "LLEN q"):
                 await call(cluster, words)
-            await story(cluster)
+            await scenario(cluster)
 
-    run(whole())
+    run(main())
 
 
 async def call(cluster: Cluster, words: str) -> None:
@@ -63,7 +63,7 @@ CHANGES = pytest.mark.parametrize("change", [change_fields, delete_hash, replace
 
 
 @CHANGES
-def test_undo_takes_back_the_changes_since_a_mark(change: Callable[[Transaction], None]) -> None:
+def test_undo_reverts_the_changes_since_a_mark(change: Callable[[Transaction], None]) -> None:
     async def scenario(cluster: Cluster) -> None:
         transaction = cluster.begin("n1")
         transaction.key(b"k").put(b"kept")
@@ -76,7 +76,7 @@ def test_undo_takes_back_the_changes_since_a_mark(change: Callable[[Transaction]
         transaction.close()
         assert fields(cluster.begin("n1")) == FIELDS
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_undo_of_some_keys_keeps_the_changes_of_others() -> None:
@@ -88,18 +88,18 @@ def test_undo_of_some_keys_keeps_the_changes_of_others() -> None:
         assert (transaction.key(b"k").payload, fields(transaction)) == (b"kept", FIELDS)
         assert [record.key for record in transaction.keys_written(0, len(transaction.log))] == [b"k"]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @CHANGES
 def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -> None:
     async def scenario(cluster: Cluster) -> None:
         node, transaction = cluster.node("n1"), cluster.begin("n1")
-        kept = [node.collections.cache.get(cluster.digest(key)).collection for key in (b"h", b"q")]
+        cached = [node.collections.cache.get(cluster.digest(key)).collection for key in (b"h", b"q")]
 
         def state() -> object:
             return cluster.local_replica("n1"), [
-                (members.fingerprint, dict(members.items())) for members in kept
+                (members.fingerprint, dict(members.items())) for members in cached
             ]
 
         before = state()
@@ -112,7 +112,7 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         assert not node.collections.guards.id_of(queue.digest)
         assert transaction.is_valid()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_a_run_is_valid_until_something_that_it_has_read_changes(meanwhile: str,
         await call(cluster, meanwhile)
         assert transaction.is_valid() is is_valid
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_run_is_valid_until_a_key_that_it_has_read_expires() -> None:
@@ -153,11 +153,11 @@ def test_a_run_is_valid_until_a_key_that_it_has_read_expires() -> None:
         await cluster.pass_s(0.4)
         assert not transaction.is_valid()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_delete_of_a_collection_is_invalid_after_a_write_that_it_would_not_end() -> None:
-    """The new element has a later stamp than the delete, and the run has read no element."""
+def test_a_collection_delete_is_invalid_after_a_write_that_would_survive_it() -> None:
+    """The new element has a later timestamp than the delete, and the run has read no element."""
 
     async def scenario(cluster: Cluster) -> None:
         transaction = cluster.begin("n1")
@@ -166,7 +166,7 @@ def test_a_delete_of_a_collection_is_invalid_after_a_write_that_it_would_not_end
         await call(cluster, "HSET h c 3")
         assert not transaction.is_valid()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_removed_and_restored_element_fails_watch_after_the_log_is_shortened(
@@ -185,10 +185,10 @@ def test_a_removed_and_restored_element_fails_watch_after_the_log_is_shortened(
         transaction.on_commit()
         assert marks.of(key_record.digest, None) != before
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_collections_read_does_not_replace_the_newer_set_of_an_elements_read() -> None:
+def test_a_collection_read_does_not_overwrite_an_elements_newer_version_set() -> None:
     async def scenario(cluster: Cluster) -> None:
         transaction = cluster.begin("n1")
         key_record = transaction.key(b"h")
@@ -201,7 +201,7 @@ def test_a_collections_read_does_not_replace_the_newer_set_of_an_elements_read()
         pending.take_collection((key_record.digest, typed.HASH, 0), older)
         assert transaction.copies.sets[element.digest] == element.encoded
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_backdated_ttl_is_invalid_after_a_takeover() -> None:

@@ -1,4 +1,4 @@
-"""An update replicates the records on which its answer rests, and reports a failure honestly."""
+"""An update writes back the records on which its reply depends, and reports a failure accurately."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_only_unchanged_records_that_still_matter_are_written_back():
     assert chosen(records.values()) == [records["live"], records["deleted"]]
 
 
-def test_of_a_changed_collection_only_tombstones_are_written_back():
+def test_only_the_tombstones_of_a_changed_collection_are_written_back():
     store = store_of(HandClock())
     add(store, b"s", typed.SET, {b"live": b""})
     live, removed = (record_of(store, b"s", bytes((typed.SET,)) + name) for name in (b"live", b"removed"))
@@ -49,25 +49,27 @@ def test_of_a_changed_collection_only_tombstones_are_written_back():
 def test_a_write_back_waits_for_every_site(fault, has_written):
     node = Scripted(THREE_SITES, ["n002", "n005"] if fault == "site" else (), n="z0=2,z1=1,z2=1", w="each")
     put(node.store, b"k", None)
-    record, told = record_of(node.store, b"k"), []
+    record, outcomes = record_of(node.store, b"k"), []
     if fault == "disk":
         node.store.sets = Mock(side_effect=StorageError("cannot read"))
     write_back(
-        node.batches, node.store, [record], None, node.batches.deadline_ns(), told.append, has_written, {}
+        node.batches, node.store, [record], None, node.batches.deadline_ns(), outcomes.append, has_written, {}
     )
     if fault == "none":
-        assert (told, len(node.peers.sent)) == ([], 3)
+        assert (outcomes, len(node.peers.sent)) == ([], 3)
         node.answer_all()
-        assert told == [{}]
+        assert outcomes == [{}]
     else:
-        assert [failures[record.digest].maybe_applied for failures in told] == [has_written]
+        assert [failures[record.digest].maybe_applied for failures in outcomes] == [has_written]
 
 
 @pytest.mark.parametrize(("stored", "fails"), [(b"", False), (None, True)])
 def test_a_purged_record_needs_no_write_back_but_an_unreadable_one_fails(stored, fails):
     node = Scripted(THREE_SITES, (), n="z0=2,z1=1,z2=1", w="each")
     put(node.store, b"k", None)
-    record, told = record_of(node.store, b"k"), []
+    record, outcomes = record_of(node.store, b"k"), []
     node.store.sets = Mock(return_value=[stored])
-    write_back(node.batches, node.store, [record], None, node.batches.deadline_ns(), told.append, False, {})
-    assert [record.digest in failures for failures in told] == [fails]
+    write_back(
+        node.batches, node.store, [record], None, node.batches.deadline_ns(), outcomes.append, False, {}
+    )
+    assert [record.digest in failures for failures in outcomes] == [fails]
