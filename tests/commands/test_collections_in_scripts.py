@@ -1,4 +1,5 @@
-"""Scripts on whole collections: they see their own changes, and nobody else does before their end."""
+"""Scripts on whole collections: a script sees its own changes, and other clients see them only after it
+ends."""
 
 from __future__ import annotations
 
@@ -50,8 +51,8 @@ def test_script_sees_a_collection_with_its_own_changes() -> None:
     on_node(scenario)
 
 
-def test_failed_script_leaves_a_collection_as_it_was() -> None:
-    """Though it was shown with its changes."""
+def test_failed_script_leaves_a_collection_unchanged() -> None:
+    """The script has read the collection with its own changes applied before it fails."""
 
     async def scenario(send: Send, world: World) -> None:
         await send("HSET", "h", "a", 1, "b", 2)
@@ -67,23 +68,24 @@ def test_failed_script_leaves_a_collection_as_it_was() -> None:
     on_node(scenario)
 
 
-def test_scripts_take_what_they_have_chosen() -> None:
-    """SPOP draws the same members in each run, until one run has all that it needs."""
+def test_spop_in_a_script_removes_the_members_that_it_returns() -> None:
+    """The script is rerun until it has all the records that it needs, and SPOP draws the same members each
+    time."""
 
     async def scenario(send: Send, world: World) -> None:
         await send("SADD", "s", *range(20))
         script = """
             local taken = redis.call('spop', KEYS[1], 5)
             return {#taken, redis.call('scard', KEYS[1]), redis.call('sismember', KEYS[1], taken[1])}"""
-        for left in (15, 10, 5, 0):
-            assert await send("EVAL", script, 1, "s") == [5, left, 0]
+        for remaining in (15, 10, 5, 0):
+            assert await send("EVAL", script, 1, "s") == [5, remaining, 0]
         assert await send("EXISTS", "s") == 0
 
     on_node(scenario)
 
 
-def test_limit_holds_for_clients_that_come_together() -> None:
-    """Also for the first ones, which find no collection yet."""
+def test_limit_holds_for_concurrent_clients() -> None:
+    """This includes the first clients, for which the collection does not exist yet."""
 
     async def scenario(send: Send, world: World) -> None:
         script = b"""
@@ -101,8 +103,7 @@ def test_limit_holds_for_clients_that_come_together() -> None:
     on_node(scenario)
 
 
-def test_sliding_log_of_requests() -> None:
-    """What rate limiters do with a sorted set."""
+def test_sliding_window_log_rate_limiter() -> None:
 
     async def scenario(send: Send, world: World) -> None:
         script = """
@@ -112,8 +113,8 @@ def test_sliding_log_of_requests() -> None:
             redis.call('zadd', KEYS[1], now, now)
             redis.call('pexpire', KEYS[1], 1000)
             return 1"""
-        taken = [await send("EVAL", script, 1, "z", now) for now in (1, 2, 3, 4, 102, 103, 104, 500)]
-        assert taken == [1, 1, 1, 0, 1, 1, 1, 1]
+        allowed = [await send("EVAL", script, 1, "z", now) for now in (1, 2, 3, 4, 102, 103, 104, 500)]
+        assert allowed == [1, 1, 1, 0, 1, 1, 1, 1]
         assert await send("ZRANGE", "z", 0, -1) == [b"500"]
 
     on_node(scenario)
@@ -137,22 +138,22 @@ def test_script_renames_and_copies_a_collection() -> None:
 def random_command(draw: random.Random) -> list[str]:
     """A command on a sorted set or a hash, whose reply does not depend on time or chance."""
     key, other = draw.sample(("k", "l"), 2)
-    one, two = sorted((draw.randrange(8), draw.randrange(8)))
+    low, high = sorted((draw.randrange(8), draw.randrange(8)))
     often = (
-        f"zadd {key} {one} m{one} {two} m{two} {one + two} m{one + two}",
-        f"zincrby {key} 1 m{one}",
-        f"zrem {key} m{one} m{two}",
+        f"zadd {key} {low} m{low} {high} m{high} {low + high} m{low + high}",
+        f"zincrby {key} 1 m{low}",
+        f"zrem {key} m{low} m{high}",
         f"zrange {key} 0 -1 withscores",
-        f"zscore {key} m{one}",
-        f"zpopmin {key} {one % 3}",
-        f"zremrangebyscore {key} {one - 2} {two + 2}",
+        f"zscore {key} m{low}",
+        f"zpopmin {key} {low % 3}",
+        f"zremrangebyscore {key} {low - 2} {high + 2}",
         f"exists {key}",
         f"expire {key} 1000 nx",
     )
     seldom = (
         f"del {key}",
-        f"hset {key} f{one} 1",
-        f"hdel {key} f{one} f{two}",
+        f"hset {key} f{low} 1",
+        f"hdel {key} f{low} f{high}",
         f"hlen {key}",
         f"persist {key}",
         f"zunionstore {key} 2 {key} {other}",
@@ -164,7 +165,7 @@ def random_command(draw: random.Random) -> list[str]:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("seed", range(3))
-def test_long_scripts_do_what_their_commands_do(
+def test_long_script_replies_as_its_commands_do_when_sent_separately(
     nodes: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One bucket gets commands, and another one gets the same commands in scripts. Some scripts fail."""
@@ -173,7 +174,7 @@ def test_long_scripts_do_what_their_commands_do(
 
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
-            plain, scripted = sender(cluster, "n1"), sender(cluster, "n1")
+            direct, scripted = sender(cluster, "n1"), sender(cluster, "n1")
             await scripted("SELECT", 1)
             for _ in range(25):
                 commands = [random_command(draw) for _ in range(draw.randrange(1, 30))]
@@ -182,13 +183,13 @@ def test_long_scripts_do_what_their_commands_do(
                     assert "ERR" in str(await scripted("EVAL", f"error(#{{{calls}}})", 0))
                     continue
                 found = await scripted("EVAL", f"return {{{calls}}}", *draw.choice(([0], [1, "k"])))
-                expected = [await plain(*words) for words in commands]
+                expected = [await direct(*words) for words in commands]
                 assert list(map(str, found)) == list(map(str, expected)), commands
 
     run(scenario())
 
 
-def test_failed_command_gives_a_collection_back_to_its_script() -> None:
+def test_failed_command_in_a_script_restores_the_collection() -> None:
     """The command has emptied its destination before one of its records turns out to be too large."""
 
     async def scenario() -> None:
@@ -221,8 +222,9 @@ def test_failed_command_gives_a_collection_back_to_its_script() -> None:
         "redis.call('zadd', KEYS[1], i, -i) redis.call('zrem', KEYS[1], 1 - i)",
     ],
 )
-def test_command_costs_the_same_at_the_end_of_a_long_script(body: str) -> None:
-    """The cost is the number of Python's calls. The key has an expiry, so each removal looks for members."""
+def test_cost_per_command_does_not_grow_with_script_length(body: str) -> None:
+    """The cost is counted in Python function calls. The key has a TTL, so each removal checks for remaining
+    members."""
 
     async def scenario(count: int) -> int:
         async with Cluster(1) as cluster:
@@ -242,7 +244,7 @@ def test_command_costs_the_same_at_the_end_of_a_long_script(body: str) -> None:
     assert run(scenario(400)) < 4.4 * run(scenario(100))
 
 
-def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_key_expires_in_the_middle_of_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(send: Send, world: World) -> None:
         await send("SET", "a", 1, "PX", 100)
         await send("SET", "b", 2, "PX", 100)
@@ -263,17 +265,18 @@ def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) 
 # Large ranges, as rate limiters remove them.
 
 
-async def fill(send: Send, past: int, *, mixed: bool) -> None:
-    """Make a sorted set with members of the past. ``mixed`` writes a member of the present before them."""
+async def fill(send: Send, old_members: int, *, mixed: bool) -> None:
+    """Fill a sorted set with members older than the limiter's window. ``mixed`` first writes a current
+    member."""
     if mixed:
         await send("ZADD", "z", NOW, "present")
-    for first in range(0, past, 5000):
-        await send("ZADD", "z", *flat((i, f"m{i}") for i in range(first, min(past, first + 5000))))
+    for first in range(0, old_members, 5000):
+        await send("ZADD", "z", *flat((i, f"m{i}") for i in range(first, min(old_members, first + 5000))))
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.parametrize("mixed", [False, True])
-def test_limiter_with_a_large_past_recovers(nodes: int, mixed: bool, counts: Counter[str]) -> None:
+def test_limiter_recovers_from_a_large_backlog(nodes: int, mixed: bool, counts: Counter[str]) -> None:
     async def scenario() -> None:
         async with Cluster(nodes, limits={"clock_offset_max_ms": 200}) as cluster:
             send = sender(cluster, "n1")
@@ -289,8 +292,8 @@ def test_limiter_with_a_large_past_recovers(nodes: int, mixed: bool, counts: Cou
 
 @pytest.mark.deep
 @pytest.mark.parametrize("mixed", [False, True])
-def test_hundred_thousand_members_go(mixed: bool, counts: Counter[str]) -> None:
-    """With the default limit of time."""
+def test_limiter_removes_a_hundred_thousand_members(mixed: bool, counts: Counter[str]) -> None:
+    """The script runs under the default time limit."""
 
     async def scenario() -> None:
         async with Cluster(1, engine="log") as cluster:
@@ -304,7 +307,7 @@ def test_hundred_thousand_members_go(mixed: bool, counts: Counter[str]) -> None:
     run(scenario())
 
 
-def test_limit_holds_for_clients_that_meet_a_large_past_together() -> None:
+def test_limit_holds_for_concurrent_clients_with_a_large_backlog() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(sender(cluster, "n1"), 3000, mixed=True)
@@ -318,7 +321,7 @@ def test_limit_holds_for_clients_that_meet_a_large_past_together() -> None:
 
 
 @pytest.mark.parametrize("mixed", [False, True])
-def test_failed_script_has_removed_nothing(mixed: bool) -> None:
+def test_failed_script_removes_nothing(mixed: bool) -> None:
     async def scenario() -> None:
         async with Cluster(1, limits={"clock_offset_max_ms": 200}) as cluster:
             send = sender(cluster, "n1")
@@ -339,7 +342,7 @@ def test_failed_script_has_removed_nothing(mixed: bool) -> None:
         "return redis.call('zremrangebyrank', KEYS[1], 0, 1499)",
     ],
 )
-def test_range_is_removed_once_and_in_its_place(script: str) -> None:
+def test_range_removal_runs_once_and_in_script_order(script: str) -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             send = sender(cluster, "n1")

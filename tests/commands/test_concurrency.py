@@ -1,5 +1,6 @@
-"""Clients that run at the same time, and requests that are large, on three healthy nodes with default
-settings. Messages between the nodes take random times.
+"""Concurrent clients and large requests, on three healthy nodes with default settings.
+
+Messages between the nodes have random delays.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ PUSHES = 16
 pytestmark = pytest.mark.parametrize("bucket", BUCKETS)
 
 
-def play(bucket: str, story: Callable[[Nodes], Awaitable[None]]) -> None:
-    async def whole() -> None:
+def run_scenario(bucket: str, scenario: Callable[[Nodes], Awaitable[None]]) -> None:
+    async def main() -> None:
         async with serving(3, bucket) as nodes:
             nodes.jitter(1)
-            await story(nodes)
+            await scenario(nodes)
 
-    run(whole())
+    run(main())
 
 
 def words(form: str, key: str, number: int = 0) -> list[str]:
@@ -39,7 +40,7 @@ def errors_in(replies: list[Any]) -> list[Error]:
 
 
 async def stagger(rng: random.Random) -> None:
-    """Let up to two milliseconds pass, so that clients do not march in step."""
+    """Wait up to two milliseconds, so that clients do not run in lockstep."""
     for _ in range(rng.randrange(5)):
         await asyncio.sleep(0.0005)
 
@@ -55,10 +56,13 @@ DRAINS: dict[str, tuple[str, str, Callable[[Any], list[str]]]] = {
 }
 
 
-async def drained(
+async def drain_while_pushing(
     nodes: Nodes, key: str, add: str, read: str, way: str, pusher: str, taker: str
 ) -> list[Any]:
-    """One client adds numbers. Another reads and deletes the key meanwhile, and once more; its reads."""
+    """One client adds numbers while another repeatedly reads and deletes the key, last after all adds.
+
+    Returns the replies to the reads.
+    """
     rng, adding, taking = random.Random(key), nodes.caller(pusher), nodes.caller(taker)
 
     async def push() -> None:
@@ -80,30 +84,30 @@ async def drained(
 @pytest.mark.sampled
 @pytest.mark.parametrize("way", ["multi", "eval"])
 @pytest.mark.parametrize("kind", DRAINS)
-def test_read_and_delete_beside_a_pusher_takes_each_element_once(bucket: str, kind: str, way: str) -> None:
+def test_read_and_delete_during_pushes_takes_each_element_once(bucket: str, kind: str, way: str) -> None:
     add, read, numbers_in = DRAINS[kind]
 
     async def scenario(nodes: Nodes) -> None:
         for pusher, taker in [*zip(NAMES, NAMES[1:] + NAMES[:1], strict=True), ("n1", "n1")]:
-            reads = await drained(nodes, f"{{t}}{pusher}{taker}", add, read, way, pusher, taker)
+            reads = await drain_while_pushing(nodes, f"{{t}}{pusher}{taker}", add, read, way, pusher, taker)
             taken = sorted(int(number) for reply in reads for number in numbers_in(reply))
             assert taken == list(range(PUSHES)), f"pushed at {pusher}, taken at {taker}"
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
 def test_read_and_delete_of_a_counter_loses_no_increment(bucket: str, way: str) -> None:
     async def scenario(nodes: Nodes) -> None:
         for pusher in NAMES:
-            reads = await drained(nodes, f"{{t}}{pusher}", "INCR $", "GET $", way, pusher, "n1")
+            reads = await drain_while_pushing(nodes, f"{{t}}{pusher}", "INCR $", "GET $", way, pusher, "n1")
             assert sum(int(reply or 0) for reply in reads) == PUSHES, f"incremented at {pusher}"
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
-def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
+def test_no_client_sees_half_of_a_transaction(bucket: str, way: str) -> None:
     """Writers at all nodes add to a counter, a list and a hash together. Readers find them equal."""
     keys = ["{t}n", "{t}q", "{t}h"]
     writes = [["INCR", keys[0]], ["RPUSH", keys[1], "x"], ["HINCRBY", keys[2], "f", 1]]
@@ -121,7 +125,7 @@ def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
         await asyncio.gather(*(repeat(name, commands) for name in NAMES for commands in (writes, reads)))
         assert await nodes.caller("n1").run(way, reads, keys) == ["36", 36, "36"]
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize(
@@ -139,19 +143,19 @@ def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
         ("SADD $ #", "SMOVE $ $taken #"),
     ],
 )
-def test_one_of_three_clients_is_told_that_it_has_removed(bucket: str, add: str, claim: str) -> None:
+def test_only_one_of_three_concurrent_removals_reports_success(bucket: str, add: str, claim: str) -> None:
     async def scenario(nodes: Nodes) -> None:
         callers = [nodes.caller(name) for name in NAMES]
         assert not errors_in(await callers[0].pipeline([words(add, "{t}", job) for job in range(12)]))
         for job in range(12):
-            told = await asyncio.gather(*(caller(*words(claim, "{t}", job)) for caller in callers))
-            assert Counter(told) == {1: 1, 0: 2}, f"job {job}"
+            replies = await asyncio.gather(*(caller(*words(claim, "{t}", job)) for caller in callers))
+            assert Counter(replies) == {1: 1, 0: 2}, f"job {job}"
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(20, marks=pytest.mark.deep)])
-def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket: str, rounds: int) -> None:
+def test_pipelined_hgetalls_from_many_connections_are_all_answered(bucket: str, rounds: int) -> None:
     """Each of 50 connections keeps 16 or more HGETALLs in flight, on 2,000 small hashes."""
 
     async def scenario(nodes: Nodes) -> None:
@@ -170,7 +174,7 @@ def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket:
 
         await asyncio.gather(*map(read, range(50)))
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize(
@@ -184,7 +188,7 @@ def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket:
         ("LTRIM $ 0 0", OK, ["y"]),
     ],
 )
-def test_no_command_meets_an_element_that_was_delivered(
+def test_no_command_sees_an_element_that_blpop_has_delivered(
     bucket: str, then: str, reply: Any, left: list[str]
 ) -> None:
     async def scenario(nodes: Nodes) -> None:
@@ -196,11 +200,11 @@ def test_no_command_meets_an_element_that_was_delivered(
             assert await other(*words(then, key)) == reply, key
             assert await other("LRANGE", key, 0, -1) == left, key
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
-async def waiting(nodes: Nodes, name: str, *command: str | int) -> Caller:
-    """A new client that waits in a command."""
+async def blocked_client(nodes: Nodes, name: str, *command: str | int) -> Caller:
+    """Return a new client that is blocked in ``command``."""
     caller = nodes.caller(name)
     await caller.send(command)
     await nodes.pass_s(0.05)
@@ -214,50 +218,52 @@ def test_a_waiting_client_is_served_from_its_first_key(bucket: str, way: str, or
     async def scenario(nodes: Nodes) -> None:
         for number in range(18):
             high, low = f"{{{number // 9}}}high{number}", f"{{{number // 9}}}low{number}"
-            waiter = await waiting(nodes, NAMES[number % 3], "BLPOP", high, low, 0)
+            waiter = await blocked_client(nodes, NAMES[number % 3], "BLPOP", high, low, 0)
             pusher = nodes.caller(NAMES[number // 3 % 3])
             pushes = [["RPUSH", high, "a"], ["RPUSH", low, "b"]][::order]
             assert await pusher.run(way, pushes, [high, low]) == [1, 1]
             assert await waiter.take(within_s=1) == [[high, "a"]]
             assert await pusher("LPOP", low) == "b"
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("kind", ["lists", "sorted sets"])
 @pytest.mark.parametrize("highs", [1, 2, 4])
-def test_workers_at_all_nodes_get_the_jobs_in_the_order_of_redis(bucket: str, kind: str, highs: int) -> None:
+def test_blocked_workers_at_all_nodes_get_jobs_in_redis_order(bucket: str, kind: str, highs: int) -> None:
     async def scenario(nodes: Nodes) -> None:
         for number in range(3):
             high, low = f"{{t}}high{number}", f"{{t}}low{number}"
-            jobs = [(high, f"h{at}") for at in range(highs)] + [(low, f"l{at}") for at in range(5 - highs)]
+            jobs = [(high, f"h{index}") for index in range(highs)] + [
+                (low, f"l{index}") for index in range(5 - highs)
+            ]
             pop = (
                 ("BLMPOP", 0, 2, high, low, "LEFT") if kind == "lists" else ("BZMPOP", 0, 2, high, low, "MIN")
             )
-            workers = [await waiting(nodes, NAMES[(number + at) % 3], *pop) for at in range(5)]
+            workers = [await blocked_client(nodes, NAMES[(number + index) % 3], *pop) for index in range(5)]
             pushes = [["RPUSH", *job] if kind == "lists" else ["ZADD", job[0], 1, job[1]] for job in jobs]
             assert not errors_in(await nodes.caller("n1").run("multi", pushes[highs:] + pushes[:highs]))
             assert [(await worker.take(within_s=0.2))[0] for worker in workers] == [
                 [key, [job if kind == "lists" else [job, "1"]]] for key, job in jobs
             ]
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
-def test_a_worker_leaves_its_first_key_to_an_older_one(bucket: str) -> None:
+def test_a_worker_yields_its_first_key_to_a_longer_blocked_worker(bucket: str) -> None:
     async def scenario(nodes: Nodes) -> None:
         for number in range(9):
             high, low = f"{{t}}high{number}", f"{{t}}low{number}"
-            older = await waiting(nodes, NAMES[number % 3], "BLPOP", high, 0)
-            younger = await waiting(nodes, NAMES[number // 3], "BLPOP", high, low, 0)
+            older = await blocked_client(nodes, NAMES[number % 3], "BLPOP", high, 0)
+            younger = await blocked_client(nodes, NAMES[number // 3], "BLPOP", high, low, 0)
             await nodes.caller("n1").run("multi", [["RPUSH", low, "l"], ["RPUSH", high, "h"]])
             assert await older.take(within_s=0.2) == [[high, "h"]]
             assert await younger.take(within_s=0.2) == [[low, "l"]]
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
-def test_a_worker_that_comes_beside_a_transaction_gets_its_first_job(bucket: str) -> None:
+def test_a_worker_that_blocks_during_a_transaction_pops_from_its_first_key(bucket: str) -> None:
     async def scenario(nodes: Nodes) -> None:
         for number in range(24):
             high, low, worker = f"{{t}}high{number}", f"{{t}}low{number}", nodes.caller(NAMES[number % 3])
@@ -267,27 +273,27 @@ def test_a_worker_that_comes_beside_a_transaction_gets_its_first_job(bucket: str
             await nodes.caller(NAMES[(number + 1) % 3]).run("multi", pushes)
             assert await worker.take(within_s=0.2) == [[high, "h"]]
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["alone", "pipeline"])
-def test_a_waiting_client_comes_before_a_later_pop(bucket: str, way: str) -> None:
+def test_a_blocked_client_is_served_before_a_later_pop(bucket: str, way: str) -> None:
     """The pop is sent as soon as the push is answered, or right behind it."""
 
     async def scenario(nodes: Nodes) -> None:
         for number in range(18):
             key = f"{{t}}{number}"
-            waiter = await waiting(nodes, NAMES[number % 3], "BLPOP", key, 0)
+            waiter = await blocked_client(nodes, NAMES[number % 3], "BLPOP", key, 0)
             other = nodes.caller(NAMES[number // 3 % 3])
             assert await other.run(way, [["RPUSH", key, "a"], ["LPOP", key]]) == [1, None], key
             assert await waiter.take(within_s=1) == [[key, "a"]]
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
-def test_a_client_that_begins_to_wait_beside_a_push_gets_the_job_at_once(bucket: str, way: str) -> None:
-    """The list was deleted before, so the push makes it anew."""
+def test_a_client_that_blocks_during_a_push_gets_the_job_at_once(bucket: str, way: str) -> None:
+    """The list has been deleted, so the push recreates it."""
 
     async def scenario(nodes: Nodes) -> None:
         rng = random.Random(1)
@@ -301,7 +307,7 @@ def test_a_client_that_begins_to_wait_beside_a_push_gets_the_job_at_once(bucket:
             assert await waiter.take(within_s=0.5) == [["q", "job"]], number
             assert await waiter("LLEN", "q") == 0
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 def test_workers_at_all_nodes_get_each_job_once(bucket: str) -> None:
@@ -318,7 +324,7 @@ def test_workers_at_all_nodes_get_each_job_once(bucket: str) -> None:
             assert not errors_in(await nodes.caller(NAMES[first % 3]).pipeline(pushes))
         assert sorted(job for jobs in await workers for job in jobs) == list(range(120))
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 PROMOTE = """
@@ -349,7 +355,7 @@ return #due
     ],
 )
 def test_a_script_moves_a_backlog_of_due_jobs(bucket: str, script: str, count: int) -> None:
-    """The limit of a script is in real processor time, also where time is virtual."""
+    """A script's limit counts real CPU time, even under virtual time."""
 
     async def scenario(nodes: Nodes) -> None:
         caller, jobs = nodes.caller("n1"), [str(job) for job in range(count)]
@@ -360,11 +366,11 @@ def test_a_script_moves_a_backlog_of_due_jobs(bucket: str, script: str, count: i
         assert await other("EXISTS", "{t}due") == 0
         assert await other("LRANGE", "{t}ready", 0, -1) == jobs
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.deep
-def test_a_script_that_never_ends_is_told_the_option_that_stops_it(bucket: str) -> None:
+def test_error_of_an_endless_script_names_the_time_limit_option(bucket: str) -> None:
     async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         reply = await caller("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "k")
@@ -372,13 +378,13 @@ def test_a_script_that_never_ends_is_told_the_option_that_stops_it(bucket: str) 
         assert "script-max-ms" in reply.text.replace("_", "-")
         assert await caller("EXISTS", "k") == 0
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)
 
 
 @pytest.mark.parametrize("count", [6000, pytest.param(60_000, marks=pytest.mark.deep)])
-def test_a_huge_transaction_is_done_or_refused(bucket: str, count: int) -> None:
+def test_a_huge_transaction_is_applied_or_refused(bucket: str, count: int) -> None:
     async def scenario(nodes: Nodes) -> None:
         replies = await nodes.caller("n1").pipeline([["MULTI"], *[["INCR", "n"]] * count, ["EXEC"]])
         check_done_or_refused(replies, await nodes.caller("n2")("GET", "n"), count)
 
-    play(bucket, scenario)
+    run_scenario(bucket, scenario)

@@ -1,4 +1,5 @@
-"""Writes that meet at two nodes of a plain bucket. The result must be that of some order of the two."""
+"""Concurrent writes at two nodes of an eventually consistent bucket. The result must match some serial
+order."""
 
 from __future__ import annotations
 
@@ -32,21 +33,22 @@ SCRIPTS = {
 }
 
 
-def play(story: Callable[[Nodes], Awaitable[None]]) -> None:
-    async def whole() -> None:
+def run_scenario(scenario: Callable[[Nodes], Awaitable[None]]) -> None:
+    async def main() -> None:
         async with serving(3, "plain") as nodes:
             rng = random.Random(1)
             nodes.delay = lambda: rng.uniform(0.001, 0.01)
-            await story(nodes)
+            await scenario(nodes)
 
-    run(whole())
+    run(main())
 
 
 async def send(caller: Caller, text: str, key: str, after_s: float = 0) -> list[Any]:
-    """Send the commands of a text as one pipeline. ``$`` is the key, and a script goes by its name."""
+    """Send the commands in ``text`` as one pipeline. ``$`` stands for the key, and a name in SCRIPTS for its
+    script."""
     await pass_ms(1000 * after_s)
     commands = [
-        [SCRIPTS.get(word, word) for word in one.replace("$", key).split()] for one in text.split(";")
+        [SCRIPTS.get(word, word) for word in line.replace("$", key).split()] for line in text.split(";")
     ]
     replies = await caller.pipeline([words for words in commands if words])
     assert not any(isinstance(reply, Error) for reply in replies), replies
@@ -54,7 +56,8 @@ async def send(caller: Caller, text: str, key: str, after_s: float = 0) -> list[
 
 
 async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -> set[str]:
-    """All that the nodes show after many races of two clients at different nodes."""
+    """Race two clients at different nodes many times, and return all values that any node reads
+    afterwards."""
     rng, found = random.Random(1), set()
     callers = [nodes.caller(name) for name in NAMES]
     for number in range(RACES):
@@ -72,7 +75,7 @@ async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
-    ("before", "update", "right"),
+    ("before", "update", "allowed"),
     [
         ("", "SET $ stale NX", {"new"}),
         ("", "SETNX $ stale", {"new"}),
@@ -95,15 +98,15 @@ async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -
         ("SET $ old", "SETBIT $ 2 0", {"new", "New"}),
     ],
 )
-def test_an_update_never_hides_a_set_that_it_has_missed(before, update, right):
+def test_an_update_never_overwrites_a_concurrent_set_that_it_missed(before, update, allowed):
     async def scenario(nodes: Nodes) -> None:
-        assert await outcomes(nodes, before, update, "SET $ new", "GET $") <= set(map(repr, right))
+        assert await outcomes(nodes, before, update, "SET $ new", "GET $") <= set(map(repr, allowed))
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("update", ["GETDEL $", "GETSET $ other"])
-def test_a_set_is_either_answered_or_kept(update):
+def test_a_concurrent_set_is_either_returned_or_remains_stored(update):
     async def scenario(nodes: Nodes) -> None:
         rng, callers = random.Random(1), [nodes.caller(name) for name in NAMES]
         for number in range(RACES):
@@ -114,7 +117,7 @@ def test_a_set_is_either_answered_or_kept(update):
             )
             assert [old, await first("GET", key)].count("new") == 1
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -138,28 +141,28 @@ def test_a_set_is_either_answered_or_kept(update):
         ("HSET $ f old g 1", "EVAL DROP_FIELD 1 $; HSETNX $ f 0", "HSET", 0.7),
     ],
 )
-def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(before, updates, write, delay_s):
+def test_a_chain_of_updates_never_overwrites_a_blind_write_it_missed(before, updates, write, delay_s):
     """Each update ranks just above the one before it, so every link of the chain must be backdated."""
 
     async def scenario(nodes: Nodes) -> None:
         key = nodes.keys_of(NAMES)[0].decode()
-        near, far, field = nodes.caller("n1"), nodes.caller("n3"), "f" if write == "HSET" else ""
+        local, remote, field = nodes.caller("n1"), nodes.caller("n3"), "f" if write == "HSET" else ""
         for name in ("n1", "n2"):
             slow_link(nodes, name, "n3", delay_s)
-        await send(near, before, key)
+        await send(local, before, key)
         await nodes.pass_s(20)
         _, replies = await asyncio.gather(
-            send(far, f"{write} $ {field} 7000", key), send(near, updates, key, 0.8 * delay_s)
+            send(remote, f"{write} $ {field} 7000", key), send(local, updates, key, 0.8 * delay_s)
         )
         assert "700" not in repr(replies)
-        assert await send(near, f"{'HGET' if field else 'GET'} $ {field}", key) == ["7000"]
+        assert await send(local, f"{'HGET' if field else 'GET'} $ {field}", key) == ["7000"]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
-    ("before", "update", "right"),
+    ("before", "update", "allowed"),
     [
         ("", "HSETNX $ f stale", {"100"}),
         ("HSET $ g 1", "HSETNX $ f stale", {"100"}),
@@ -172,11 +175,11 @@ def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(befor
         ("HSET $ f 5", "HINCRBY $ f 1", {"100", "101"}),
     ],
 )
-def test_an_update_never_hides_an_hset_that_it_has_missed(before, update, right):
+def test_an_update_never_overwrites_a_concurrent_hset_that_it_missed(before, update, allowed):
     async def scenario(nodes: Nodes) -> None:
-        assert await outcomes(nodes, before, update, "HSET $ f 100", "HGET $ f") <= set(map(repr, right))
+        assert await outcomes(nodes, before, update, "HSET $ f 100", "HGET $ f") <= set(map(repr, allowed))
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 FIELDS = "abcdefgh"
@@ -203,22 +206,22 @@ def each(form: str, value: str, names: str) -> str:
         ("", "EVAL SET_ALL 8 ... =", "$#", "MGET " + each("$#", "", FIELDS)),
     ],
 )
-def test_of_two_commands_on_the_same_names_one_wins_as_a_whole(before, command, item, read):
+def test_one_of_two_concurrent_multi_item_writes_wins_on_all_items(before, command, item, read):
     async def scenario(nodes: Nodes) -> None:
-        # Each replica then coordinates, as in a split.
+        # Each replica then coordinates, as during a network partition.
         reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"updates": "anywhere"}')
         assert not isinstance(reply, Error), reply
         await nodes.pass_s(3)
-        one = command.replace("...", each(item, "1", FIELDS)).replace("=", "1")
-        other = command.replace("...", each(item, "2", FIELDS[::-1])).replace("=", "2")
-        assert await outcomes(nodes, before, one, other, read) == {repr(["1"] * 8), repr(["2"] * 8)}
+        first = command.replace("...", each(item, "1", FIELDS)).replace("=", "1")
+        second = command.replace("...", each(item, "2", FIELDS[::-1])).replace("=", "2")
+        assert await outcomes(nodes, before, first, second, read) == {repr(["1"] * 8), repr(["2"] * 8)}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("before", ["SADD $ old; PEXPIRE $ 200", "INCR $; PEXPIRE $ 200"])
 @pytest.mark.parametrize("claim", ["SET $ mine NX", "SET $ mine NX GET"])
-def test_an_update_stays_above_what_has_expired(before, claim):
+def test_an_update_supersedes_an_expired_value(before, claim):
     async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         await send(caller, before, "k")
@@ -227,11 +230,11 @@ def test_an_update_stays_above_what_has_expired(before, claim):
         await send(caller, claim, "k")
         assert await send(caller, "GETDEL $; SADD $ new; SMEMBERS $", "k") == ["mine", 1, ["new"]]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("claim", ["SET $ mine NX", "SET $ mine NX GET"])
-def test_an_update_stays_above_an_expired_value_that_arrives_late(claim):
+def test_an_update_supersedes_an_expired_value_that_arrives_late(claim):
     async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         assert await caller("SET", "k", "theirs", "PX", 200) == OK
@@ -246,20 +249,20 @@ def test_an_update_stays_above_an_expired_value_that_arrives_late(claim):
             )
         assert await caller("GET", "k") == "mine"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_value_with_a_short_life_leaves_nothing_in_the_end():
+def test_a_value_with_a_short_ttl_eventually_leaves_no_record():
     async def scenario(nodes: Nodes) -> None:
         assert await nodes.caller("n1")("SET", "k", "v", "PX", 50) == OK
         await nodes.pass_s(15)
         assert [nodes.holds(name, b"k") for name in NAMES] == [b""] * 3
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 async def histories(nodes: Nodes, before: str, one: str, other: str, read: str) -> set[str]:
-    """The two replies and the stored result of many races, as words."""
+    """Race two clients many times. Each history is a string of their two replies and the stored result."""
     rng, found = random.Random(1), set()
     callers = [nodes.caller(name) for name in NAMES]
     await nodes.pass_s(1)
@@ -294,43 +297,43 @@ def test_an_increment_is_wholly_before_or_after_a_blind_write(before, increment,
         found = await histories(nodes, before, increment, write, read)
         assert found <= {f"{early} {OK} 100", f"{late} {OK} {late}"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
-    ("before", "right"),
+    ("before", "allowed"),
     [
         ("HSET $ g 1", {"1 0 b", "0 1 a", "1 1 a", "1 1 b"}),
         ("HSET $ g 1 f 1; HDEL $ f", {"1 0 b", "0 1 a", "1 1 a", "1 1 b"}),
         ("HSET $ f 1", {"0 0 a", "0 0 b"}),
     ],
 )
-def test_the_first_of_two_hsets_counts_a_new_field(before, right):
+def test_the_first_of_two_hsets_counts_a_new_field(before, allowed):
     async def scenario(nodes: Nodes) -> None:
-        assert await histories(nodes, before, "HSET $ f a", "HSET $ f b", "HGET $ f") <= right
+        assert await histories(nodes, before, "HSET $ f a", "HSET $ f b", "HGET $ f") <= allowed
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
-    ("before", "one", "other", "read", "wrong"),
+    ("before", "first", "second", "read", "wrong"),
     [
         ("SADD $ x", "SADD $ m", "SADD $ m", "SCARD $", "0 0 2"),
         ("SET $ 5", "INCR $", "EXPIRE $ 100", "GET $", "6 1 5"),
         ("SET $ 5; DEL $", "INCR $", "SETNX $ 0", "GET $", "1 1 0"),
     ],
 )
-def test_an_addition_counts_despite_an_update_at_another_coordinator(before, one, other, read, wrong):
-    async def story(nodes: Nodes) -> None:
+def test_an_addition_counts_despite_an_update_at_another_coordinator(before, first, second, read, wrong):
+    async def scenario(nodes: Nodes) -> None:
         await send(nodes.caller("n1"), 'SADIK.BUCKET SET {"updates":"anywhere"}', "")
         await nodes.pass_s(3)
-        assert wrong not in await histories(nodes, before, one, other, read)
+        assert wrong not in await histories(nodes, before, first, second, read)
 
-    play(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("increment", ["INCRBY", "INCRBYFLOAT"])
-def test_an_increment_stays_above_an_expired_value_that_arrives_late(increment):
+def test_an_increment_supersedes_an_expired_value_that_arrives_late(increment):
     async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         assert await caller("SET", "k", 5, "EX", 13) == OK
@@ -343,4 +346,4 @@ def test_an_increment_stays_above_an_expired_value_that_arrives_late(increment):
             nodes.node(name).store.merge_items([late])
         assert await caller("GET", "k") == "1"
 
-    play(scenario)
+    run_scenario(scenario)

@@ -17,16 +17,16 @@ ABORTED = Error("EXECABORT Transaction discarded because of previous errors.")
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_exec_aborts_after_a_failed_watch_until_the_watches_are_cleared(bucket):
     watches = [["WATCH", *keys] for keys in (["k"], ["k", "l"], [bytes(65536)], range(1025))]
-    sequels = [([], ABORTED), ([["UNWATCH"]], [OK]), ([["RESET"]], [OK]), ([["MULTI"], ["DISCARD"]], [OK])]
+    follow_ups = [([], ABORTED), ([["UNWATCH"]], [OK]), ([["RESET"]], [OK]), ([["MULTI"], ["DISCARD"]], [OK])]
 
     async def scenario():
         async with serving(3, bucket) as nodes:
             await nodes.cut_off("n1")
             clients = []
             for watch in watches:
-                for sequel, expected in sequels:
+                for follow_up, expected in follow_ups:
                     clients.append((client := nodes.caller("n1"), expected))
-                    assert isinstance((await client.pipeline([watch, *sequel]))[0], Error)
+                    assert isinstance((await client.pipeline([watch, *follow_up]))[0], Error)
             await nodes.rest()
             for client, expected in clients:
                 await client("DEL", "k")
@@ -60,7 +60,7 @@ def test_no_data_command_runs_with_the_wrong_bucket_or_quorums(failing, unrelate
 
 
 @pytest.mark.parametrize("login", [["AUTH"], ["HELLO", 2, "AUTH"]])
-def test_a_login_that_was_not_checked_ends_the_previous_one(login):
+def test_a_login_refused_for_overload_ends_the_previous_login(login):
     async def overloaded(*_):
         raise Overloaded("too many concurrent login attempts")
 
@@ -74,7 +74,7 @@ def test_a_login_that_was_not_checked_ends_the_previous_one(login):
 
 
 @pytest.mark.parametrize("code", ["ERR", "NOAUTH", "NOPERM", "LOADING", "UNAVAILABLE", "LIMIT"])
-def test_errors_that_redis_gives_too_leave_a_connection_usable(code):
+def test_errors_that_redis_also_returns_leave_a_connection_usable(code):
     session = Session(1, "", "", 0, True)
     for command in (COMMANDS[b"select"], COMMANDS[b"client"].by_word[b"tracking"], COMMANDS[b"info"]):
         note_outcome(session, command, Failure(f"{code} text"))

@@ -1,4 +1,4 @@
-"""Each expired or evicted key has one event, whatever happens to its coordinator."""
+"""Each expired or evicted key causes exactly one keyspace event, whatever happens to its coordinator."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ async def crash(nodes: Nodes) -> None:
     await start_again(nodes)
 
 
-async def silence(nodes: Nodes) -> None:
+async def isolate(nodes: Nodes) -> None:
     nodes.cut("n2")
     await nodes.pass_s(3)
     nodes.network.heal()
 
 
 def disagreement(demoted: dict[str, str]) -> Fault:
-    """For a while each node passes over another one, so that a key has two coordinators, or none."""
+    """For a while the nodes disagree on who is demoted, so that a key has two coordinators, or none."""
 
     async def fault(nodes: Nodes) -> None:
         healths = {name: nodes.node(name).health for name in demoted}
@@ -63,7 +63,7 @@ def disagreement(demoted: dict[str, str]) -> Fault:
         pytest.param("plain", "hexpired", restart, marks=pytest.mark.deep),
         pytest.param("exact", "expired", restart, marks=pytest.mark.deep),
         pytest.param("plain", "expired", crash, marks=pytest.mark.deep),
-        pytest.param("plain", "expired", silence, marks=pytest.mark.deep),
+        pytest.param("plain", "expired", isolate, marks=pytest.mark.deep),
         pytest.param("plain", "expired", disagreement({"n1": "n2", "n3": "n2"}), id="two coordinators"),
         pytest.param("plain", "expired", disagreement({"n2": "n2"}), id="none", marks=pytest.mark.deep),
     ],
@@ -86,7 +86,7 @@ def test_each_key_expires_once_while_its_coordinator_changes(bucket: str, event:
 
 
 @pytest.mark.deep
-def test_each_evicted_key_is_announced_although_its_coordinator_steps_aside() -> None:
+def test_each_evicted_key_is_announced_although_its_coordinator_is_demoted() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Ee"), nodes.caller("n1")
@@ -94,9 +94,9 @@ def test_each_evicted_key_is_announced_although_its_coordinator_steps_aside() ->
             assert await caller("CONFIG", "SET", "maxmemory", 50_000, "maxmemory-policy", "allkeys-lru") == OK
             await disagreement({"n2": "n2"})(nodes)
             events = await heard(listener, 4)
-            gone = [key for key in range(100) if not await caller("EXISTS", key)]
-            assert len(gone) > 30
-            assert Counter(events) == {f"evicted {key}": 1 for key in gone}
+            evicted = [key for key in range(100) if not await caller("EXISTS", key)]
+            assert len(evicted) > 30
+            assert Counter(events) == {f"evicted {key}": 1 for key in evicted}
 
     run(scenario())
 
@@ -121,7 +121,8 @@ def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
 
 
 def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> None:
-    """The other replicas still have the renewal when it asks them, or have already removed it."""
+    """When the coordinator asks the other replicas, they either still have the renewed key or have already
+    removed it."""
 
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:

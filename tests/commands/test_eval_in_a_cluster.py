@@ -1,4 +1,4 @@
-"""Scripts that meet trouble which only a cluster has: no quorum, slow links, keys of other nodes."""
+"""Scripts under conditions that only a cluster has: no quorum, slow links, keys on other nodes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def test_script_whose_keys_cannot_be_read_is_refused_with_the_reason(keys: tuple
     run(scenario())
 
 
-def test_script_deletes_the_keys_that_it_has_listed_without_a_read_of_each() -> None:
-    """A round trip for each key would take longer than the script may."""
+def test_script_deletes_listed_keys_without_reading_each() -> None:
+    """A round trip for each key would exceed the script's time limit."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -39,8 +39,8 @@ def test_script_deletes_the_keys_that_it_has_listed_without_a_read_of_each() -> 
     run(scenario())
 
 
-def test_command_that_fails_half_way_in_a_script_leaves_nothing() -> None:
-    """SMOVE adds the member to one set. The other set is of another coordinator, so it may not change."""
+def test_command_that_fails_half_way_in_a_script_has_no_effect() -> None:
+    """SMOVE adds the member to the target, but may not change the source, which has another coordinator."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:

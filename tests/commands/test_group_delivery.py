@@ -1,4 +1,4 @@
-"""A group delivers each entry once on a healthy cluster, and misses no entry that comes late."""
+"""A consumer group delivers each entry once on a healthy cluster, and misses no entry that arrives late."""
 
 from __future__ import annotations
 
@@ -16,10 +16,14 @@ from tests.node.cluster import run
 
 def jobs_in(reply) -> list[tuple[str, str | None]]:
     """The ids and values in a reply of XREADGROUP."""
-    return [(one, fields and fields[1]) for one, fields in reply[0][1]] if isinstance(reply, list) else []
+    return (
+        [(entry_id, fields and fields[1]) for entry_id, fields in reply[0][1]]
+        if isinstance(reply, list)
+        else []
+    )
 
 
-class GroupStory:
+class GroupWorkload:
     """Clients that add, read, abandon, claim and cancel jobs. A job is done when its XACK is sent."""
 
     def __init__(self, nodes: Nodes, seed: int) -> None:
@@ -74,10 +78,10 @@ class GroupStory:
                 await self.finish(jobs_in(await self.call("XREADGROUP", *history)), 0.5)
 
     async def leave_late_entry(self) -> None:
-        """A node that is cut off adds its last job, and the group passes that id on the other side."""
-        alone, other = self.rng.sample(self.nodes.names, 2)
-        await self.nodes.cut_off(alone)
-        for name in (alone, other):
+        """An isolated node adds a job, and on the majority side the group's cursor moves past that id."""
+        isolated, other = self.rng.sample(self.nodes.names, 2)
+        await self.nodes.cut_off(isolated)
+        for name in (isolated, other):
             caller = self.nodes.caller(name)
             await caller("SADIK.QUORUM", "R", 1, "W", 1)
             if isinstance(await caller("XADD", "s", "*", "job", name), str):
@@ -86,9 +90,9 @@ class GroupStory:
         await caller("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">")
 
     async def drain(self) -> None:
-        """All jobs get done, and nothing stays pending."""
+        """Finish the remaining jobs, and check that all are done and none stays pending."""
         misses = 0
-        # A read looks at some gaps only.
+        # Each read checks only some of the gaps.
         while misses < 20:
             misses = 0 if await self.read() else misses + 1
         await self.claim(1000)
@@ -101,28 +105,28 @@ class GroupStory:
 def test_each_entry_goes_to_one_consumer(bucket):
     async def scenario():
         async with serving(3, bucket) as nodes:
-            one = GroupStory(nodes, 1)
+            workload = GroupWorkload(nodes, 1)
             if bucket == "anywhere":
-                await one.call("SADIK.BUCKET", "SET", '{"updates": "anywhere"}')
+                await workload.call("SADIK.BUCKET", "SET", '{"updates": "anywhere"}')
             nodes.jitter(1)
-            assert await one.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
-            await asyncio.gather(*(one.work(15) for _ in range(8)))
-            await one.drain()
-            assert set(one.delivered.values()) == {1}
+            assert await workload.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
+            await asyncio.gather(*(workload.work(15) for _ in range(8)))
+            await workload.drain()
+            assert set(workload.delivered.values()) == {1}
 
     run(scenario())
 
 
-def test_a_group_gets_an_entry_whose_id_it_has_passed_in_a_split():
+def test_a_group_gets_an_entry_that_it_skipped_during_a_network_partition():
     async def scenario():
         async with serving(3, "plain") as nodes:
-            one = GroupStory(nodes, 1)
-            assert await one.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
-            await one.work(10)
-            await one.leave_late_entry()
+            workload = GroupWorkload(nodes, 1)
+            assert await workload.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
+            await workload.work(10)
+            await workload.leave_late_entry()
             await nodes.rest()
             await nodes.repair()
-            await one.drain()
+            await workload.drain()
 
     run(scenario())
 
@@ -131,23 +135,23 @@ def test_a_group_gets_an_entry_whose_id_it_has_passed_in_a_split():
     "seed", [0, *(pytest.param(number, marks=pytest.mark.deep) for number in range(1, 6))]
 )
 def test_records_may_arrive_in_any_order(seed):
-    """Hints and exchange bring single records. Here an import brings those of another cluster."""
+    """Hints and anti-entropy deliver single records. Here an import delivers those of another cluster."""
 
     async def scenario():
         async with serving(1, "plain", seed + 50) as nodes:
-            other = GroupStory(nodes, seed)
-            await other.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
-            await other.work(80)
+            source = GroupWorkload(nodes, seed)
+            await source.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+            await source.work(80)
             items = sorted((await nodes.members("n1", b"s", typed.STREAM)).items())
         async with serving(3, "plain") as nodes:
-            one = GroupStory(nodes, seed)
-            one.added, one.done, one.serial = other.added, other.done, other.serial
-            await one.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
-            one.rng.shuffle(items)
+            workload = GroupWorkload(nodes, seed)
+            workload.added, workload.done, workload.serial = source.added, source.done, source.serial
+            await workload.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+            workload.rng.shuffle(items)
             for item in items:
-                assert await one.call("SADIK.XPLACE", "s", *item) == OK
-                await one.work(1)
-            await one.drain()
+                assert await workload.call("SADIK.XPLACE", "s", *item) == OK
+                await workload.work(1)
+            await workload.drain()
 
     run(scenario())
 
@@ -158,8 +162,8 @@ def test_a_pending_entry_that_has_not_arrived_is_delivered_later():
             call, name = nodes.caller("n1"), records.linked_name(1 << 64, b"tag!", 0)
             pending = records.PendingEntry(name, b"ann", 1, 1)
             await call("XGROUP", "CREATE", "s", "g", 1, "MKSTREAM")
-            for place in pending.names_in(records.group_prefix(b"g")):
-                await call("SADIK.XPLACE", "s", place, pending.encode())
+            for element_name in pending.names_in(records.group_prefix(b"g")):
+                await call("SADIK.XPLACE", "s", element_name, pending.encode())
             assert await call("XAUTOCLAIM", "s", "g", "bob", 0, 0) == ["0-0", [], ["1-0"]]
             await call("SADIK.XPLACE", "s", name, records.encode_numbers((1, 2)))
             assert jobs_in(await call("XREADGROUP", "GROUP", "g", "bob", "STREAMS", "s", ">")) == [

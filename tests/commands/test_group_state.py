@@ -57,7 +57,7 @@ def test_idle_consumers_write_nothing_and_are_not_woken():
     run(scenario())
 
 
-def test_gaps_and_ended_series_go_once_all_replicas_have_all_writes():
+def test_gaps_and_ended_series_are_removed_once_all_replicas_have_all_writes():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await fill(nodes.caller("n1"), 6)
@@ -89,7 +89,7 @@ def test_long_commands_run_in_parts(monkeypatch, way, name):
     for module in (group_admin, group_cursor, group_pending):
         monkeypatch.setattr(module, "PART_ELEMENTS", 3)
     ids = [f"{number + 1}-0" for number in range(30)]
-    entries = [[one, ["f", "v"]] for one in ids]
+    entries = [[entry_id, ["f", "v"]] for entry_id in ids]
     steps = [
         ([*READ, "COUNT", 7, *NEW], [["s", entries[:7]]]),
         ([*READ, "BLOCK", 0, *NEW], [["s", entries[7:]]]),
@@ -112,7 +112,7 @@ def test_long_commands_run_in_parts(monkeypatch, way, name):
 
 
 @pytest.mark.parametrize("left", [0, 20])
-def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
+def test_a_trim_by_clear_timestamp_keeps_the_groups(monkeypatch, left):
     for module in (entry_writes, range_removal):
         monkeypatch.setattr(module, "MANY", 4)
     monkeypatch.setattr(range_removal, "PART_ELEMENTS", 12)
@@ -133,7 +133,7 @@ def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
 
 
 @pytest.mark.parametrize("way", ["rename", "conversion", "dump"])
-def test_groups_travel_with_their_stream(way):
+def test_groups_survive_rename_conversion_and_dump(way):
     async def scenario():
         async with serving(5, "plain") as nodes:
             call = nodes.caller("n1")
@@ -151,14 +151,14 @@ def test_groups_travel_with_their_stream(way):
                 await call("DEL", "s")
                 assert await call("SADIK.XPLACE", "s", *(word for item in items for word in item)) == OK
             assert await call("XINFO", "STREAM", "s", "FULL") == before
-            assert [one for one, _ in (await call(*READ, *NEW))[0][1]] == ["4-0", "5-0"]
+            assert [entry_id for entry_id, _ in (await call(*READ, *NEW))[0][1]] == ["4-0", "5-0"]
 
     run(scenario())
 
 
 @pytest.mark.parametrize("read", ["s", "new"])
 @pytest.mark.parametrize("command", ["COPY", "RENAME"])
-def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch, command, read):
+def test_reading_during_a_long_copy_loses_no_entry_of_the_group(monkeypatch, command, read):
     for module in ("keyspace.dumps", "datatypes.whole_collections"):
         monkeypatch.setattr(f"sadik.commands.handlers.{module}.PART_ELEMENTS", 4)
     monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 4)
@@ -179,7 +179,7 @@ def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch,
     run(scenario())
 
 
-def test_a_dump_keeps_late_entries_and_entries_with_one_id():
+def test_a_dump_keeps_late_entries_and_entries_with_duplicate_ids():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.cut_off("n3")
@@ -189,7 +189,7 @@ def test_a_dump_keeps_late_entries_and_entries_with_one_id():
             await fill(nodes.caller("n1"), 3, 3)
             await nodes.rest()
             found = state_of(await stream_of(nodes))
-            assert [one for one, _ in found.entries] == [(1, 0), (2, 0), (2, 1), (3, 0)]
+            assert [entry_id for entry_id, _ in found.entries] == [(1, 0), (2, 0), (2, 1), (3, 0)]
             assert (1, 0) <= found.groups[0].last_id < (2, 0)
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Consumer groups give the replies of Redis 7.2, and the later commands those of Redis 8."""
+"""Consumer group commands reply as in Redis 7.2, and the newer commands as in Redis 8."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ TIMES = re.compile(
     rb"(?:(?<=idle\r\n)|(?<=inactive\r\n)|(?<=-keys\r\n)|(?<=-nodes\r\n)):\d+|:\d{13}"
     rb"|(?<=\$1\r\n[abcd]\r\n):\d+(?=\r\n:\d+\r\n)"
 )
-"""Times, and the sizes of Redis' radix tree."""
+"""The parts of replies that are not compared: times, and the sizes of Redis' radix tree."""
 
 
 @pytest.fixture(scope="module", params=list(FORMS_OF))
@@ -90,8 +90,8 @@ def compare(redis, requests, count, bucket, protocol):
             await client.call(*opening[0])
             return [await client.call(*encode_words(words)) for words in requests]
 
-    for at, (ours, theirs) in enumerate(zip(run(scenario()), expected, strict=True)):
-        before = "; ".join(" ".join(map(str, words)) for words in requests[max(0, at - 5) : at + 1])
+    for index, (ours, theirs) in enumerate(zip(run(scenario()), expected, strict=True)):
+        before = "; ".join(" ".join(map(str, words)) for words in requests[max(0, index - 5) : index + 1])
         assert TIMES.sub(b"", ours).split() == TIMES.sub(b"", theirs).split(), f"{before!r}\n{theirs!r}"
 
 
@@ -103,7 +103,7 @@ def test_errors_and_rare_options(server, count, bucket, protocol):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
-    "way", ["alone", *(pytest.param(one, marks=pytest.mark.deep) for one in ("multi", "eval"))]
+    "way", ["alone", *(pytest.param(way, marks=pytest.mark.deep) for way in ("multi", "eval"))]
 )
 @pytest.mark.parametrize(
     ("count", "bucket", "protocol"), [(1, "plain", 3), (1, "exact", 2), (3, "plain", 2), (3, "exact", 3)]

@@ -1,4 +1,4 @@
-"""Programs that were written for one Redis: scripts and transactions on keys of any slots."""
+"""Programs written for a standalone Redis: scripts and transactions on keys in different slots."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from tests.commands.nodes import OK, QUEUED, Error, serving
 from tests.node.cluster import BUCKET, run
 
-CURE = "`sadik bucket set 0 together=true`"
+REMEDY = "`sadik bucket set 0 together=true`"
 ADD_JOB = """
 local id = redis.call('INCR', ARGV[1])
 redis.call('HSET', 'job:' .. id, 'queue', KEYS[1])
@@ -23,7 +23,7 @@ CLUSTERS = [(1, "plain", False), (3, "plain", False), (5, "plain", True), (5, "e
 
 
 @asynccontextmanager
-async def one_redis(count, kind, together, seed=1):
+async def like_standalone_redis(count, kind, together, seed=1):
     async with serving(count, kind, seed) as nodes:
         if together:
             assert "together" in await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"together": true}')
@@ -39,7 +39,7 @@ def updates_of(nodes):
 @pytest.mark.parametrize(("count", "kind", "together"), CLUSTERS)
 def test_scripts_with_different_first_keys_never_take_the_same_id(count, kind, together, declares):
     async def scenario():
-        async with one_redis(count, kind, together) as nodes:
+        async with like_standalone_redis(count, kind, together) as nodes:
 
             async def produce(number):
                 caller, keys = (
@@ -53,7 +53,7 @@ def test_scripts_with_different_first_keys_never_take_the_same_id(count, kind, t
                 return [await caller("INCR", "id") for _ in range(15)]
 
             ids = await asyncio.gather(count_up(), *map(produce, range(4)))
-            assert sorted(one for some in ids for one in some) == list(range(1, 76))
+            assert sorted(job_id for client_ids in ids for job_id in client_ids) == list(range(1, 76))
             assert len(await nodes.caller("n1")("KEYS", "job:*")) == 60
             assert updates_of(nodes) == {None if together else "one"}
 
@@ -63,7 +63,7 @@ def test_scripts_with_different_first_keys_never_take_the_same_id(count, kind, t
 @pytest.mark.parametrize(("count", "kind", "together"), CLUSTERS)
 def test_only_the_last_part_of_a_chord_sees_all_parts(count, kind, together):
     async def scenario():
-        async with one_redis(count, kind, together) as nodes:
+        async with like_standalone_redis(count, kind, together) as nodes:
 
             async def finish(chord, part):
                 commands = [
@@ -84,7 +84,7 @@ def test_only_the_last_part_of_a_chord_sees_all_parts(count, kind, together):
     run(scenario())
 
 
-def test_commands_on_one_partition_and_on_each_key_leave_the_updates_spread():
+def test_single_partition_and_per_key_commands_leave_updates_spread():
     async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
@@ -102,7 +102,7 @@ def test_commands_on_one_partition_and_on_each_key_leave_the_updates_spread():
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_a_watch_outlasts_the_switch_to_one_coordinator(is_changed):
+def test_a_watch_survives_the_switch_to_one_coordinator(is_changed):
     async def scenario():
         async with serving(3, "plain") as nodes:
             watchers = {f"key:{number}": nodes.caller(nodes.names[number % 3]) for number in range(9)}
@@ -149,14 +149,14 @@ def test_the_switch_works_while_a_node_is_down_and_survives_restarts():
     ],
     ids=["declared", "undeclared", "lmove", "msetnx"],
 )
-def test_the_error_names_the_cure_and_the_cure_works(count, kind, words):
+def test_the_crossslot_error_names_a_remedy_that_works(count, kind, words):
     async def scenario():
         async with serving(count, kind) as nodes:
             caller = nodes.caller("n1")
             await caller("SET", "kept", "v")
             reply = await caller(*words)
             assert "CROSSSLOT" in reply.text
-            assert CURE in reply.text
+            assert REMEDY in reply.text
             await nodes.pass_s(1)
             assert updates_of(nodes) == {"one"}, "the doctor must know the bucket"
             assert "updates" not in json.loads(await caller("SADIK.BUCKET", "SET", '{"together": true}'))
@@ -169,9 +169,9 @@ def test_the_error_names_the_cure_and_the_cure_works(count, kind, words):
 @pytest.mark.sampled
 @pytest.mark.parametrize(("count", "kind", "together"), [*CLUSTERS, (3, "exact", False)])
 @pytest.mark.parametrize("name", ["RENAME", "RENAMENX", "SMOVE"])
-def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, together, name):
+def test_two_concurrent_moves_of_one_source_have_one_winner_or_are_refused(count, kind, together, name):
     async def scenario():
-        async with one_redis(count, kind, together) as nodes:
+        async with like_standalone_redis(count, kind, together) as nodes:
             first, second = nodes.caller("n1"), nodes.caller(nodes.names[-1])
             assert len({nodes.node("n1").batches.view.partition_of(nodes.digest(key)) for key in KEYS}) == (
                 1 if together else 3
@@ -184,7 +184,7 @@ def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, toge
                 )
                 if kind == "exact" and not together:
                     assert all(
-                        CURE in reply.text and reply.text.endswith("nothing was done") for reply in replies
+                        REMEDY in reply.text and reply.text.endswith("nothing was done") for reply in replies
                     )
                 else:
                     assert sum(reply in (OK, 1) for reply in replies) == 1, replies
@@ -194,21 +194,21 @@ def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, toge
 
 
 PUSHES = {
-    "list": (lambda key, one: ["RPUSH", key, one], lambda key: ["LRANGE", key, 0, -1]),
-    "set": (lambda key, one: ["SADD", key, one], lambda key: ["SORT", key]),
-    "zset": (lambda key, one: ["ZADD", key, one, one], lambda key: ["ZRANGE", key, 0, -1]),
-    "stream": (lambda key, one: ["XADD", key, "*", "f", one], lambda key: ["XRANGE", key, "-", "+"]),
+    "list": (lambda key, value: ["RPUSH", key, value], lambda key: ["LRANGE", key, 0, -1]),
+    "set": (lambda key, value: ["SADD", key, value], lambda key: ["SORT", key]),
+    "zset": (lambda key, value: ["ZADD", key, value, value], lambda key: ["ZRANGE", key, 0, -1]),
+    "stream": (lambda key, value: ["XADD", key, "*", "f", value], lambda key: ["XRANGE", key, "-", "+"]),
 }
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("count", "size"), [(3, 5), (3, 2500), (5, 5), (5, 2500)])
 @pytest.mark.parametrize("kind", PUSHES)
-def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, count, size):
+def test_a_rename_during_adds_loses_and_duplicates_nothing(kind, count, size):
     add, read = PUSHES[kind]
 
     async def scenario():
-        async with one_redis(count, "plain", False) as nodes:
+        async with like_standalone_redis(count, "plain", False) as nodes:
             caller, pusher, pushed = nodes.caller("n1"), nodes.caller("n2"), size
             await caller.pipeline([add("events", number) for number in range(size)])
             renaming = asyncio.ensure_future(caller("RENAME", "events", "batch"))
@@ -216,8 +216,8 @@ def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, coun
                 assert not isinstance(await pusher(*add("events", pushed)), Error)
                 pushed += 1
             assert renaming.result() == OK
-            found = [one for key in ("batch", "events") for one in await caller(*read(key))]
-            numbers = [int(one[1][1] if kind == "stream" else one) for one in found]
+            found = [element for key in ("batch", "events") for element in await caller(*read(key))]
+            numbers = [int(element[1][1] if kind == "stream" else element) for element in found]
             assert (numbers if kind in ("list", "stream") else sorted(numbers)) == list(range(pushed))
             assert len(await caller(*read("batch"))) >= size
 
@@ -225,9 +225,9 @@ def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, coun
 
 
 @pytest.mark.parametrize("size", [3, 1500])
-def test_a_rename_beside_increments_and_pops_counts_each_once(size):
+def test_a_rename_during_increments_and_pops_applies_each_once(size):
     async def scenario():
-        async with one_redis(5, "plain", False) as nodes:
+        async with like_standalone_redis(5, "plain", False) as nodes:
             caller, other = nodes.caller("n1"), nodes.caller("n2")
             await caller("HSET", "events", *(word for number in range(size) for word in (number, 0)))
             renaming, added = asyncio.ensure_future(caller("RENAME", "events", "batch")), 0

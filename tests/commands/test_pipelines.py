@@ -1,4 +1,5 @@
-"""Pipelines of commands in a cluster: few messages, each connection's order, and honest answers."""
+"""Pipelines in a cluster: they need few messages, keep each connection's order, and report unknown
+outcomes."""
 
 from __future__ import annotations
 
@@ -18,13 +19,13 @@ def test_a_pipeline_sends_one_message_to_each_node(nodes: int) -> None:
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
             client = cluster.connect("n1")
-            found = counted(cluster)
+            messages = counted(cluster)
             client.send(b"".join(command(b"SETRANGE", b"k%d" % i, b"%d" % i, b"x") for i in range(60)))
             assert await client.wait(60) == [b":%d\r\n" % (1 + i) for i in range(60)]
-            assert found[Kind.CALLS] == nodes - 1
-            assert found[Kind.CALLS | REPLY] == nodes - 1
+            assert messages[Kind.CALLS] == nodes - 1
+            assert messages[Kind.CALLS | REPLY] == nodes - 1
             # Each node reads once for all of its commands, and writes once.
-            assert found[Kind.READS] + found[Kind.SETS] <= nodes * 2 * 4
+            assert messages[Kind.READS] + messages[Kind.SETS] <= nodes * 2 * 4
 
     run(scenario())
 
@@ -34,16 +35,16 @@ def test_writes_and_their_expiries_share_the_messages_of_a_pipeline(write):
     async def scenario():
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
-            found, keys = counted(cluster), [b"k%d" % i for i in range(30)]
+            messages, keys = counted(cluster), [b"k%d" % i for i in range(30)]
             client.send(b"".join(command(write, key, b"v") + command(b"EXPIRE", key, b"90") for key in keys))
             assert (await client.wait(60))[1::2] == [b":1\r\n"] * 30
-            assert found[Kind.CALLS] == 2
+            assert messages[Kind.CALLS] == 2
             assert {await client.call(b"TTL", key) for key in keys} == {b":90\r\n"}
 
     run(scenario())
 
 
-def test_plain_commands_behind_another_command_go_back_to_a_batch():
+def test_fast_path_commands_after_a_slow_path_command_are_batched_again():
     async def scenario():
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
@@ -57,7 +58,7 @@ def test_plain_commands_behind_another_command_go_back_to_a_batch():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_commands_on_one_key_keep_their_order(seed: int) -> None:
-    """Whatever else is in the pipelines of this client and of others."""
+    """This holds whatever else is in the pipelines of this client and of others."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
@@ -97,7 +98,7 @@ def test_commands_on_one_key_keep_their_order(seed: int) -> None:
 
 
 BOTH_WAYS = pytest.mark.parametrize("name", [b"APPEND", b"SETRANGE"])
-"""A batch takes the first command, and a handler the second one."""
+"""APPEND takes the fast path in a batch, and SETRANGE the slow path in a handler."""
 
 
 def extension(name: bytes, key: bytes, length: int) -> bytes:
@@ -106,8 +107,8 @@ def extension(name: bytes, key: bytes, length: int) -> bytes:
 
 
 @BOTH_WAYS
-def test_a_node_that_refuses_a_message_is_passed_over(name: bytes) -> None:
-    """Its disk is full: it has done nothing, and another replica does the commands."""
+def test_commands_fail_over_when_a_node_refuses_the_message(name: bytes) -> None:
+    """The node's disk is full, so it applies nothing, and another replica runs the commands."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -125,9 +126,13 @@ def test_a_node_that_refuses_a_message_is_passed_over(name: bytes) -> None:
 def test_a_lost_message_may_have_been_applied(name: bytes) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            client, (near,), far = cluster.connect("n1"), cluster.keys_of(["n1"]), cluster.keys_of(["n2"], 3)
+            client, (local_key,), remote_keys = (
+                cluster.connect("n1"),
+                cluster.keys_of(["n1"]),
+                cluster.keys_of(["n2"], 3),
+            )
             cluster.delay = lambda: 0.05
-            client.send(b"".join(extension(name, key, 0) for key in (near, *far)))
+            client.send(b"".join(extension(name, key, 0) for key in (local_key, *remote_keys)))
             await cluster.pass_s(0.06)
             cluster.crash("n2")
             cluster.delay = None

@@ -15,8 +15,8 @@ from tests.commands.messages import counted, full_disk, served, spoil
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-async def filled(client, key, *values):
-    """A list that its replicas have compared."""
+async def fill_list(client, key, *values):
+    """Push the values, then read the list so that its replicas compare it."""
     await client.call(b"RPUSH", key, *values)
     await client.call(b"LLEN", key)
 
@@ -34,13 +34,13 @@ def test_pushes_to_several_lists_are_one_commit():
         async with Cluster(3) as cluster:
             client, keys = (await served(cluster))["n1"], cluster.keys_of(["n1"], 2)
             for key in keys:
-                await filled(client, key, b"a")
-            found = counted(cluster)
+                await fill_list(client, key, b"a")
+            messages = counted(cluster)
             client.send(
                 b"".join(command(b"LPUSH", key, value, b"x") for value in (b"b", b"c") for key in keys)
             )
             assert (await client.wait(8))[4:] == [encode(3, 2), encode(3, 2), encode(5, 2), encode(5, 2)]
-            assert found[Kind.SETS] == 2
+            assert messages[Kind.SETS] == 2
             for key in keys:
                 assert await elements(cluster.connect("n2"), key) == [b"x", b"c", b"x", b"b", b"a"]
 
@@ -51,18 +51,18 @@ def test_each_command_sees_the_removals_before_it():
     async def scenario():
         async with Cluster(1) as cluster:
             client = cluster.connect("n1")
-            await filled(client, b"l", b"a", b"b", b"c", b"d")
+            await fill_list(client, b"l", b"a", b"b", b"c", b"d")
             client.send(pipeline("sadik.pop l left 3", "rpush l e", "sadik.pop l left 5"))
             assert [*map(decode, (await client.wait(5))[2:])] == [[b"a", b"b", b"c"], 2, [b"d", b"e", None]]
 
     run(scenario())
 
 
-def test_a_pop_goes_on_behind_an_element_that_cannot_be_read():
+def test_a_pop_continues_past_an_unreadable_element():
     async def scenario():
         async with Cluster(3) as cluster:
             client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
-            await filled(client, key, b"a", b"b", b"c")
+            await fill_list(client, key, b"a", b"b", b"c")
             store = cluster.node("n1").store
             ((position, _),) = store.observer.get(cluster.digest(key)).collection.entries(1, 2)
             named = HashedKey.of(store.buckets.get(BUCKET), key, bytes((typed.LIST,)) + position)
@@ -82,7 +82,7 @@ def test_another_node_pushes_if_the_disk_of_the_coordinator_is_full():
     async def scenario():
         async with Cluster(3) as cluster:
             clients, (key,) = await served(cluster), cluster.keys_of(["n1"])
-            await filled(clients["n1"], key, b"a")
+            await fill_list(clients["n1"], key, b"a")
             cluster.engines["n1"].write_batch = full_disk
             clients["n1"].send(command(b"RPUSH", key, b"b") + command(b"RPUSH", key, b"c"))
             assert (await clients["n1"].wait(4))[2:] == [encode(2, 2), encode(3, 2)]
@@ -91,11 +91,11 @@ def test_another_node_pushes_if_the_disk_of_the_coordinator_is_full():
     run(scenario())
 
 
-def test_a_push_that_misses_its_quorum_says_so_and_is_not_repeated():
+def test_a_push_that_misses_its_quorum_reports_that_and_is_not_retried():
     async def scenario():
         async with Cluster(3) as cluster:
             client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
-            await filled(client, key, b"a")
+            await fill_list(client, key, b"a")
             cluster.engines["n2"].write_batch = cluster.engines["n3"].write_batch = full_disk
             reply = await client.call(b"RPUSH", key, b"b")
             assert (reply[:12], reply[-23:]) == (b"-UNAVAILABLE", b"may have been applied\r\n")
@@ -105,11 +105,11 @@ def test_a_push_that_misses_its_quorum_says_so_and_is_not_repeated():
     run(scenario())
 
 
-def test_the_expiry_goes_with_the_last_element():
+def test_the_ttl_is_removed_with_the_last_element():
     async def scenario():
         async with Cluster(1) as cluster:
             client = cluster.connect("n1")
-            await filled(client, b"l", b"a")
+            await fill_list(client, b"l", b"a")
             lines = ("expire l 100", "rpush l b", "ttl l", "lpop l", "lpop l", "rpush l c", "ttl l")
             replies = [decode(await client.call(*line.encode().split())) for line in lines]
             assert replies == [1, 2, 100, b"a", b"b", 1, -1]
@@ -118,7 +118,7 @@ def test_the_expiry_goes_with_the_last_element():
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_each_push_of_many_clients_gets_the_length_that_it_has_made(nodes):
+def test_each_concurrent_push_returns_the_length_after_its_own_element(nodes):
     async def scenario():
         async with Cluster(nodes) as cluster:
             reader = (await served(cluster))["n1"]
@@ -132,18 +132,18 @@ def test_each_push_of_many_clients_gets_the_length_that_it_has_made(nodes):
     run(scenario())
 
 
-def test_pushes_of_several_clients_are_one_message_and_count_as_their_commands():
+def test_pushes_of_several_clients_share_one_message_but_count_as_separate_commands():
     async def scenario():
         async with Cluster(3) as cluster:
             first, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n2"])
             for _ in range(2):
                 await first.call(b"LPUSH", key, b"v")
-            clients, found = [cluster.connect("n3") for _ in range(3)], counted(cluster)
+            clients, messages = [cluster.connect("n3") for _ in range(3)], counted(cluster)
             for client in clients:
                 client.send(command(b"LPUSH", key, b"v") * 4)
             replies = [reply for client in clients for reply in await client.wait(4)]
             assert replies == [encode(length, 2) for length in range(3, 15)]
-            assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
+            assert (messages[Kind.CALLS], messages[Kind.SETS]) == (1, 2)
             assert b"cmdstat_lpush:calls=12," in await clients[0].call(b"INFO", b"commandstats")
 
     run(scenario())
@@ -152,13 +152,13 @@ def test_pushes_of_several_clients_are_one_message_and_count_as_their_commands()
 def test_pops_beyond_the_end_get_the_null_of_their_protocol():
     async def scenario():
         async with Cluster(1) as cluster:
-            old, new = cluster.connect("n1"), cluster.connect("n1")
-            await new.call(b"HELLO", b"3")
-            await old.call(b"RPUSH", b"l", b"a", b"$-1\r\n")
-            old.send(command(b"LPOP", b"l") * 3)
-            new.send(command(b"LPOP", b"l"))
-            assert (await old.wait(4))[1:] == [resp.bulk(b"a"), resp.bulk(b"$-1\r\n"), b"$-1\r\n"]
-            assert (await new.wait(2))[1] == b"_\r\n"
+            resp2, resp3 = cluster.connect("n1"), cluster.connect("n1")
+            await resp3.call(b"HELLO", b"3")
+            await resp2.call(b"RPUSH", b"l", b"a", b"$-1\r\n")
+            resp2.send(command(b"LPOP", b"l") * 3)
+            resp3.send(command(b"LPOP", b"l"))
+            assert (await resp2.wait(4))[1:] == [resp.bulk(b"a"), resp.bulk(b"$-1\r\n"), b"$-1\r\n"]
+            assert (await resp3.wait(2))[1] == b"_\r\n"
 
     run(scenario())
 
@@ -176,7 +176,7 @@ def test_pops_that_do_not_fit_into_one_commit_run_afterwards(nodes):
     run(scenario())
 
 
-def test_a_push_that_is_too_large_fails_alone_and_in_its_place():
+def test_an_oversized_push_fails_without_affecting_the_rest_of_the_pipeline():
     async def scenario():
         async with Cluster(1, limits={"value_bytes_max": 1024}) as cluster:
             client = cluster.connect("n1")
@@ -188,7 +188,7 @@ def test_a_push_that_is_too_large_fails_alone_and_in_its_place():
     run(scenario())
 
 
-def test_each_command_gets_the_error_of_the_key():
+def test_each_pipelined_pop_gets_its_own_wrongtype_error():
     async def scenario():
         async with Cluster(1) as cluster:
             client = cluster.connect("n1")
@@ -200,7 +200,7 @@ def test_each_command_gets_the_error_of_the_key():
     run(scenario())
 
 
-def test_commands_that_come_during_a_comparison_keep_their_order():
+def test_commands_that_arrive_during_a_replica_comparison_keep_their_order():
     async def scenario():
         async with Cluster(3, peers={"takeover_ms": 10_000}) as cluster:
             first, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])

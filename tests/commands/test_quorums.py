@@ -1,4 +1,4 @@
-"""Commands ask and commit with their own quorums, and each is told its outcome."""
+"""Each command reads and commits with its own quorums, and gets its own outcome."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ from tests.commands.messages import counted, full_disk, served
 from tests.node.cluster import Cluster, run
 
 BLIND = ["SET K v EXAT 99999999999", "SADIK.PUT K '' v", "SADIK.DEL K ''"]
-LOOKING = [
+READING = [
     *("SET K v NX EXAT 99999999999", "SET K v xx", "SET K v GET", "SET K v KEEPTTL", "GETSET K v"),
     *("GETDEL K", "GETEX K PERSIST", "SETRANGE K 1 v", "EXPIRE K 100", "PERSIST K", "SADIK.GET K"),
 ]
 
 
 def test_commands_that_need_the_old_value_read_a_quorum_and_others_do_not() -> None:
-    """A blind write must not fail, nor wait, for records that it does not look at."""
+    """A blind write must not fail or wait because of records that it does not read."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
-            found = counted(cluster)
-            for line in BLIND + LOOKING:
-                found.clear()
+            messages = counted(cluster)
+            for line in BLIND + READING:
+                messages.clear()
                 reply = await client.call(*(key if word == b"K" else word for word in words(line)))
                 assert not reply.startswith(b"-"), line
-                assert bool(found[Kind.READS]) == (line in LOOKING), line
+                assert bool(messages[Kind.READS]) == (line in READING), line
 
     run(scenario())
 
 
-def test_options_of_a_command_are_its_own() -> None:
-    """They are checked before anything is read, and do not touch the commands beside it."""
+def test_quorum_options_apply_only_to_their_own_command() -> None:
+    """They are validated before anything is read, and do not affect other commands of the batch."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -46,17 +46,17 @@ def test_options_of_a_command_are_its_own() -> None:
             second.send(command(b"GETEX", key))
             assert (await first.wait(1))[0].startswith(b"-UNAVAILABLE")
             assert await second.wait(1) == [bulk(None)]
-            found = counted(cluster)
+            messages = counted(cluster)
             assert (await first.call(b"SADIK.GET", key, b"R", b"4")).startswith(b"-ERR r=4 exceeds the")
             assert (await first.call(b"SADIK.PUT", key, b"", b"v", b"R", b"1")).startswith(b"-ERR option r")
             assert (await first.call(b"SADIK.DEL", key, b"", b"W")).startswith(b"-ERR option 'W'")
-            assert found[Kind.READS] + found[Kind.SETS] == 0
+            assert messages[Kind.READS] + messages[Kind.SETS] == 0
 
     run(scenario())
 
 
 def test_read_that_misses_its_quorum_is_not_an_empty_key() -> None:
-    """Nil would be a lie, and a write made from it would bury what was there."""
+    """A nil reply would be wrong, and a write based on it would overwrite the real value."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -73,8 +73,8 @@ def test_read_that_misses_its_quorum_is_not_an_empty_key() -> None:
     run(scenario())
 
 
-def test_missed_write_quorum_is_the_writers_answer() -> None:
-    """A reader beside it gets a value, with or without the write."""
+def test_missed_write_quorum_fails_only_the_writer() -> None:
+    """A concurrent reader gets a value, with or without the write."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -96,7 +96,7 @@ def test_missed_write_quorum_is_the_writers_answer() -> None:
     run(scenario())
 
 
-def test_write_that_the_disk_refuses_is_seen_by_nobody() -> None:
+def test_write_that_the_disk_refuses_is_never_visible() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             writer, reader = cluster.connect("n1"), cluster.connect("n1")
@@ -111,7 +111,7 @@ def test_write_that_the_disk_refuses_is_seen_by_nobody() -> None:
     run(scenario())
 
 
-def test_a_silent_replica_does_not_delay_a_collection_that_differs_at_the_other_one() -> None:
+def test_a_silent_replica_does_not_delay_a_collection_read_when_the_others_differ() -> None:
     """The first read waits until the silence is noticed. The second one does not wait at all."""
 
     async def scenario() -> None:

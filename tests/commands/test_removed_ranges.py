@@ -1,4 +1,4 @@
-"""Ranges of sorted sets that are removed: all of them, and nothing else, whichever way they go."""
+"""Range removals from sorted sets remove the whole range and nothing else, on every code path."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from tests.node.cluster import Cluster, run
 
 @pytest.fixture
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three members are many."""
+    """Lower the part size, so that three members count as a large range."""
     monkeypatch.setattr(sorted_set_ranges, "PART_ELEMENTS", 2)
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 2)
 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.usefixtures("small_parts")
-def test_what_is_left_is_what_was_not_removed(seed: int) -> None:
+def test_random_range_removals_match_a_model(seed: int) -> None:
     draw = random.Random(seed)
 
     async def scenario() -> None:
@@ -35,21 +35,21 @@ def test_what_is_left_is_what_was_not_removed(seed: int) -> None:
                 step = draw.randrange(8)
                 if step < 5:
                     name, score = b"%d" % draw.randrange(20), draw.randrange(20)
-                    by_how_much = step == 4
+                    is_increment = step == 4
                     words = (b"ZINCRBY", b"z", b"%d" % score, name)
-                    await client.call(*(words if by_how_much else (b"ZADD", *words[1:])))
-                    model[name] = score + model.get(name, 0) * by_how_much
+                    await client.call(*(words if is_increment else (b"ZADD", *words[1:])))
+                    model[name] = score + model.get(name, 0) * is_increment
                     continue
                 ranked = sorted(model, key=lambda name: (model[name], name))
                 low, high = sorted((draw.randrange(20), draw.randrange(20)))
                 if step == 5:
-                    gone = ranked[low : high + 1]
+                    removed = ranked[low : high + 1]
                     words = (b"ZREMRANGEBYRANK", b"z", b"%d" % low, b"%d" % high)
                 else:
-                    gone = [name for name in ranked if low <= model[name] <= high]
+                    removed = [name for name in ranked if low <= model[name] <= high]
                     words = (b"ZREMRANGEBYSCORE", b"z", b"%d" % low, b"%d" % high)
-                assert await client.call(*words) == b":%d\r\n" % len(gone)
-                for name in gone:
+                assert await client.call(*words) == b":%d\r\n" % len(removed)
+                for name in removed:
                     del model[name]
                 found = decode(await client.call(b"ZRANGE", b"z", b"0", b"-1", b"WITHSCORES"))
                 assert dict(zip(found[::2], map(int, found[1::2]), strict=True)) == model
@@ -62,8 +62,8 @@ def add_words(count: int, first: int = 0) -> list[bytes]:
     return [b"ZADD", b"z", *(part for i in range(first, first + count) for part in (b"%d" % i, b"m%d" % i))]
 
 
-def test_many_members_go_at_once() -> None:
-    """The key keeps its expiry as long as a member is left, and another one begins without."""
+def test_a_large_range_is_removed_quickly() -> None:
+    """The key keeps its TTL while a member remains, and has none when it is recreated."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -87,8 +87,8 @@ def test_many_members_go_at_once() -> None:
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_stamp_that_ends_members_is_older_than_writes_under_way() -> None:
-    """Another node may be writing a member that nobody else has seen: it must not end."""
+def test_clear_timestamp_is_older_than_writes_in_flight() -> None:
+    """Another node may be writing a member that no other replica has seen yet. The clear must not hide it."""
 
     async def scenario() -> None:
         async with Cluster(3, limits={"request_timeout_ms": 500, "clock_offset_max_ms": 200}) as cluster:

@@ -33,14 +33,14 @@ async def sizes_during(nodes: Nodes, words: list[Any], read: list[str]) -> set[A
     """The replies that readers at all nodes get before, during and after a command."""
     found, readers = set(), [nodes.caller(name) for name in NAMES]
 
-    async def look(reader: Caller) -> None:
+    async def poll(reader: Caller) -> None:
         while not command.done():
             found.add(await reader(*read))
         found.add(await reader(*read))
 
     found.add(await readers[0](*read))
     command = asyncio.ensure_future(nodes.caller("n2")(*words))
-    await asyncio.gather(*map(look, readers))
+    await asyncio.gather(*map(poll, readers))
     assert not isinstance(command.result(), Error), command.result()
     return found
 

@@ -1,4 +1,4 @@
-"""The doctor hears of every command that stores a large value again, on the fast path and in handlers."""
+"""Every command that rewrites a large value is reported to the doctor, on the fast path and in handlers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REWRITES = """APPEND y | SETRANGE 1 y | SETBIT 1 0 | BITFIELD SET u8 0 1 | EXPIR
 def take_rewrites(nodes: Nodes) -> list[str]:
     """The findings of all nodes since the last call."""
     found = [life.node.load._bottlenecks.pop("rewrite", None) for life in nodes.lives.values()]
-    return [one[1] for one in found if one]
+    return [finding[1] for finding in found if finding]
 
 
 @pytest.mark.parametrize(("count", "bucket"), [(1, "plain"), (5, "plain"), (3, "exact")])

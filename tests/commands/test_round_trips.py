@@ -1,6 +1,7 @@
 """How many round trips a command takes from its key's coordinator to the replicas.
 
-A message between nodes takes a fixed time, and nothing else takes any. So the time of a reply is the count.
+A message between nodes takes a fixed virtual time, and nothing else takes any, so a reply's latency gives the
+number of round trips.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ from tests.commands.messages import ROUND_TRIP_S, SETUP, cases_in, round_trips, 
 from tests.commands.nodes import BUCKETS, Caller, Nodes, serving
 from tests.node.cluster import run
 
-ONE = """
+ONE_TRIP = """
     GET $k | GET $n | GET $new | MGET $k $n | STRLEN $k | TTL $k | TTL $h | EXISTS $s | TYPE $q | HGET $h a
     HGETALL $h | HGETALL $new | HLEN $h | SMEMBERS $s | SISMEMBER $s a | SINTER $s $t | ZRANK $z b
     ZSCORE $z a | ZRANGE $z 0 -1 | LRANGE $q 0 -1 | LLEN $q | XRANGE $x - + | PFCOUNT $p
     SET $k 2 | SET $new 1 | INCR $n | INCR $new | HSET $h a 2 | HSET $h c 3
     DEL $k | DEL $n
 """
-TWO = """
+TWO_TRIPS = """
     DEL $h | DEL $q
     SETNX $new 1 | SET $k 2 XX GET | GETDEL $k | APPEND $k 1 | SETRANGE $k 1 x | INCRBYFLOAT $n 0.5
     SETBIT $k 9 1 | PFADD $p b | MSETNX $new 1 $other 2 | EXPIRE $k 100 | EXPIRE $h 100 | RENAME $k $new
@@ -31,7 +32,7 @@ TWO = """
     SORT $q ALPHA STORE $new
     XADD $x * f v | XADD $new * f v | XDEL $x 1-1 | XTRIM $x MAXLEN 0
 """
-TOGETHER = """
+MULTI_COMMAND = """
     INCR $n ; EXPIRE $n 100 | LRANGE $q 0 -1 ; DEL $q | GET $k ; HGETALL $h ; ZRANK $z a
     ZREMRANGEBYSCORE $z 0 1 ; ZCARD $z ; ZADD $z 9 c ; PEXPIRE $z 9000
     LPOP $q ; HSET $new a 1 ; SADD $s c ; XADD $x * f v ; INCR $n
@@ -52,10 +53,10 @@ async def at_coordinator(nodes: Nodes) -> Caller:
 @pytest.mark.parametrize(
     ("way", "cases", "most"),
     [
-        pytest.param("alone", ONE, 1, id="reads and simple writes"),
-        pytest.param("alone", TWO, 2, id="other commands"),
-        pytest.param("multi", ONE + TWO + TOGETHER, 2, id="transactions"),
-        pytest.param("eval", ONE + TWO + TOGETHER, 2, id="scripts"),
+        pytest.param("alone", ONE_TRIP, 1, id="reads and simple writes"),
+        pytest.param("alone", TWO_TRIPS, 2, id="other commands"),
+        pytest.param("multi", ONE_TRIP + TWO_TRIPS + MULTI_COMMAND, 2, id="transactions"),
+        pytest.param("eval", ONE_TRIP + TWO_TRIPS + MULTI_COMMAND, 2, id="scripts"),
     ],
 )
 def test_round_trips(
@@ -66,11 +67,11 @@ def test_round_trips(
         async with serving(count, bucket) as nodes:
             slow_links(monkeypatch)
             caller = await at_coordinator(nodes)
-            # The first use of a script may tell all nodes of it.
+            # The first use of a script may broadcast it to all nodes.
             await caller.run("eval", [["GET", "{t}"]], ["{t}"])
             for number, case in enumerate(cases_in(cases)):
                 prefix = f"{{t}}{number}:"
-                await caller.pipeline([one.replace("$", prefix).split() for one in cases_in(SETUP)])
+                await caller.pipeline([line.replace("$", prefix).split() for line in cases_in(SETUP)])
                 await nodes.pass_s(2 * ROUND_TRIP_S)
                 counts[case] = await round_trips(nodes, caller, way, case, prefix)
             monkeypatch.undo()

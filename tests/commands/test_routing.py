@@ -1,4 +1,4 @@
-"""Commands in a cluster: writes go to the node that coordinates their key, reads are made from anywhere."""
+"""Command routing: a write is forwarded to its key's coordinator, and any node runs reads."""
 
 from __future__ import annotations
 
@@ -25,30 +25,30 @@ from tests.commands.messages import (
 )
 from tests.node.cluster import Cluster, run
 
-ONE = b":1\r\n"
+REPLY_1 = b":1\r\n"
 
 
-class Scene(NamedTuple):
+class Setup(NamedTuple):
     """Three nodes, a client of n1, and one key that each node coordinates."""
 
     one: Cluster
     client: Client
     forwarded: Forwarded
     near: bytes
-    far: bytes
+    remote: bytes
     third: bytes
 
 
 async def spread(cluster: Cluster, bucket: bytes = b"0") -> None:
-    """Keep a coordinator for each partition, whatever transactions come."""
+    """Keep a coordinator per partition, even after cross-partition transactions."""
     await cluster.node("n1").bucket_changes.set_properties(bucket, BucketProperties(updates="spread"))
     await cluster.wait_until(
         lambda: len({cluster.node(name).buckets.digest() for name in cluster.names}) == 1
     )
 
 
-def play(story: Callable[[Scene], Awaitable[None]], bucket: bytes = b"0") -> None:
-    async def whole() -> None:
+def run_scenario(scenario: Callable[[Setup], Awaitable[None]], bucket: bytes = b"0") -> None:
+    async def main() -> None:
         async with Cluster(3, limits={"request_timeout_ms": 4321}) as cluster:
             client, keys = (await served(cluster))["n1"], [b"k%d" % number for number in range(50)]
             own = [
@@ -56,35 +56,35 @@ def play(story: Callable[[Scene], Awaitable[None]], bucket: bytes = b"0") -> Non
                 for name in cluster.names
             ]
             await spread(cluster, bucket)
-            await story(Scene(cluster, client, Forwarded(cluster, "n1"), *own))
+            await scenario(Setup(cluster, client, Forwarded(cluster, "n1"), *own))
 
-    run(whole())
+    run(main())
 
 
 # One key.
 
 
-def test_write_goes_whole_to_the_node_that_coordinates_its_key() -> None:
-    """With its bucket and protocol. Reads stay."""
+def test_write_is_forwarded_as_a_whole_command_to_its_coordinator() -> None:
+    """It carries its bucket and protocol version. Reads are not forwarded."""
 
-    async def scenario(scene: Scene) -> None:
-        _, client, forwarded, near, far, _ = scene
+    async def scenario(setup: Setup) -> None:
+        _, client, forwarded, near, remote, _ = setup
         client.send(
             command(b"HELLO", b"3")
             + command(b"SELECT", b"5")
-            + command(b"GETSET", far, b"value")
+            + command(b"GETSET", remote, b"value")
             + command(b"SETRANGE", near, b"0", b"x")
         )
-        assert (await client.wait(4))[2:] == [b"_\r\n", ONE]
-        assert await client.call(b"GETRANGE", far, b"0", b"2") == bulk(b"val")
-        assert await client.call(b"MGET", far, near) == array([bulk(b"value"), bulk(b"x")])
-        assert forwarded.sent == [("n2", b"5", 3, [b"GETSET", far, b"value"], 4321)]
+        assert (await client.wait(4))[2:] == [b"_\r\n", REPLY_1]
+        assert await client.call(b"GETRANGE", remote, b"0", b"2") == bulk(b"val")
+        assert await client.call(b"MGET", remote, near) == array([bulk(b"value"), bulk(b"x")])
+        assert forwarded.sent == [("n2", b"5", 3, [b"GETSET", remote, b"value"], 4321)]
 
-    play(scenario, b"5")
+    run_scenario(scenario, b"5")
 
 
-def test_timeout_of_a_command_is_that_of_its_way() -> None:
-    """A client that asked for 50 ms is told after 50 ms."""
+def test_timeout_of_a_command_applies_to_its_forwarding() -> None:
+    """A client that sets a timeout of 50 ms gets its error after 50 ms."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -104,20 +104,20 @@ def test_timeout_of_a_command_is_that_of_its_way() -> None:
     run(scenario())
 
 
-def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
-    """Its later replies come behind the reply, whatever they are."""
+def test_forwarded_command_blocks_only_its_own_client() -> None:
+    """All later replies to that client wait for the forwarded command's reply."""
 
-    async def scenario(scene: Scene) -> None:
-        one, client, forwarded, near, far, third = scene
+    async def scenario(setup: Setup) -> None:
+        cluster, client, forwarded, near, remote, third = setup
         forwarded.gate = asyncio.Event()
-        client.send(command(b"GETDEL", far) + command(b"ECHO", b"x") + command(b"SET", near, b"1"))
-        await one.pass_s(0.1)
+        client.send(command(b"GETDEL", remote) + command(b"ECHO", b"x") + command(b"SET", near, b"1"))
+        await cluster.pass_s(0.1)
         assert client.replies() == []
-        assert await one.connect("n1").call(b"GET", third) == NIL
+        assert await cluster.connect("n1").call(b"GET", third) == NIL
         forwarded.gate.set()
         assert await client.wait(3) == [NIL, bulk(b"x"), OK]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -135,47 +135,52 @@ def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
         (ZeroDivisionError("secret"), b"-INTERNAL internal error; it may have been applied\r\n"),
     ],
 )
-def test_failure_on_the_way_says_what_may_have_happened(failure: Exception, reply: bytes) -> None:
-    """Clients try again only what surely did not happen; the connection goes on."""
+def test_forwarding_failure_says_whether_the_command_may_have_been_applied(
+    failure: Exception, reply: bytes
+) -> None:
+    """Clients retry only what certainly had no effect. The connection stays usable."""
 
-    async def scenario(scene: Scene) -> None:
-        scene.forwarded.instead["n2"] = failure
-        assert await scene.client.call(b"SETRANGE", scene.far, b"0", b"v") == reply
-        assert await scene.client.call(b"SETRANGE", scene.near, b"0", b"v") == ONE
+    async def scenario(setup: Setup) -> None:
+        setup.forwarded.instead["n2"] = failure
+        assert await setup.client.call(b"SETRANGE", setup.remote, b"0", b"v") == reply
+        assert await setup.client.call(b"SETRANGE", setup.near, b"0", b"v") == REPLY_1
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -> None:
-    """An update at another node would break the order of its key."""
+def test_forwarded_command_is_forwarded_again_only_if_it_is_an_update() -> None:
+    """An update that ran at a node other than its coordinator would break the order of its key."""
 
-    async def scenario(scene: Scene) -> None:
-        one, client, forwarded, _, far, third = scene
+    async def scenario(setup: Setup) -> None:
+        cluster, client, forwarded, _, remote, third = setup
 
         async def run_command(bucket: bytes, protocol: int, words: list[bytes]) -> bytes:
             clients = [CallsOfClient(bucket, protocol, [words])]
-            (reply,) = unpack(await result_of(partial(one.call_service("n1").run_calls, clients, None)))
+            (reply,) = unpack(await result_of(partial(cluster.call_service("n1").run_calls, clients, None)))
             return encode(reply, protocol)
 
-        assert await run_command(b"3", 2, [b"append", far, b"value"]) == b":5\r\n"
+        assert await run_command(b"3", 2, [b"append", remote, b"value"]) == b":5\r\n"
         assert await run_command(b"3", 3, [b"GETDEL", third]) == b"_\r\n"
-        assert await run_command(b"3", 2, [b"MSET", far, b"1", third, b"2"]) == OK
+        assert await run_command(b"3", 2, [b"MSET", remote, b"1", third, b"2"]) == OK
         assert await run_command(b"3", 2, [b"NONSENSE"]) == (
             b"-ERR unknown command 'NONSENSE', with args beginning with: \r\n"
         )
-        assert (await run_command(b"3", 2, [b"APPEND", far])).startswith(b"-ERR wrong number")
-        assert [(one.node, one.words[0]) for one in forwarded.sent] == [("n2", b"append"), ("n3", b"GETDEL")]
+        assert (await run_command(b"3", 2, [b"APPEND", remote])).startswith(b"-ERR wrong number")
+        assert [(sent.node, sent.words[0]) for sent in forwarded.sent] == [
+            ("n2", b"append"),
+            ("n3", b"GETDEL"),
+        ]
         assert await client.call(b"SELECT", b"3") == OK
-        assert await client.call(b"MGET", far, third) == array([bulk(b"1"), bulk(b"2")])
+        assert await client.call(b"MGET", remote, third) == array([bulk(b"1"), bulk(b"2")])
 
-    play(scenario, b"3")
+    run_scenario(scenario, b"3")
 
 
 # Several keys.
 
 
 async def in_exec(client: Client, *words: bytes) -> bytes:
-    """The reply to a command that EXEC runs: by itself it would be plain operations."""
+    """Run a command inside MULTI and EXEC, and return its reply. Sent alone, it would take the fast path."""
     count = len(client.replies()) + 3
     client.send(command(b"MULTI") + command(*words) + command(b"EXEC"))
     return (await client.wait(count))[-1].removeprefix(b"*1\r\n")
@@ -184,102 +189,102 @@ async def in_exec(client: Client, *words: bytes) -> bytes:
 def test_write_of_several_keys_is_split_by_coordinator() -> None:
     """Each node gets its keys in their order, repetitions included."""
 
-    async def scenario(scene: Scene) -> None:
-        _, client, forwarded, near, far, third = scene
-        words = [b"MSET", near, b"1", far, b"2", third, b"3", far, b"5", near, b"6"]
+    async def scenario(setup: Setup) -> None:
+        _, client, forwarded, near, remote, third = setup
+        words = [b"MSET", near, b"1", remote, b"2", third, b"3", remote, b"5", near, b"6"]
         assert await in_exec(client, *words) == OK
-        assert await client.call(b"MGET", near, far, third) == array([bulk(b"6"), bulk(b"5"), bulk(b"3")])
+        assert await client.call(b"MGET", near, remote, third) == array([bulk(b"6"), bulk(b"5"), bulk(b"3")])
         forwarded.sent.clear()
-        assert await in_exec(client, b"UNLINK", near, far, third, far) == b":3\r\n"
+        assert await in_exec(client, b"UNLINK", near, remote, third, remote) == b":3\r\n"
         assert sorted((sent.node, sent.words) for sent in forwarded.sent) == [
-            ("n2", [b"UNLINK", far, far]),
+            ("n2", [b"UNLINK", remote, remote]),
             ("n3", [b"UNLINK", third]),
         ]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_one_failed_part_is_the_error_of_the_whole() -> None:
-    """And since other parts were done, or may have been, that is what it says."""
+def test_one_failed_part_fails_the_whole_command() -> None:
+    """If other parts were applied, or may have been, the error says so."""
 
-    async def scenario(scene: Scene) -> None:
-        _, client, forwarded, near, far, third = scene
+    async def scenario(setup: Setup) -> None:
+        _, client, forwarded, near, remote, third = setup
         refused = Unavailable("no link; nothing was done")
         unknown = Unavailable("the link broke", maybe_applied=True)
-        told = b"-UNAVAILABLE the link broke; it may have been applied\r\n"
+        unknown_reply = b"-UNAVAILABLE the link broke; it may have been applied\r\n"
         forwarded.instead = {"n2": refused}
-        assert await in_exec(client, b"DEL", far, third) == (
+        assert await in_exec(client, b"DEL", remote, third) == (
             b"-UNAVAILABLE no link; nothing was done; writes to the other keys may have been applied\r\n"
         )
         forwarded.instead = {"n2": refused, "n3": unknown}
-        assert await in_exec(client, b"DEL", far, third) == told
-        assert await in_exec(client, b"DEL", far, third, near) == told
+        assert await in_exec(client, b"DEL", remote, third) == unknown_reply
+        assert await in_exec(client, b"DEL", remote, third, near) == unknown_reply
         forwarded.instead = {"n2": refused, "n3": refused}
-        assert await in_exec(client, b"DEL", far, third) == b"-UNAVAILABLE no link; nothing was done\r\n"
+        assert await in_exec(client, b"DEL", remote, third) == b"-UNAVAILABLE no link; nothing was done\r\n"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
-    """Its parts are no commands of a client."""
+    """The forwarded parts do not count as client commands."""
 
-    async def scenario(scene: Scene) -> None:
-        one, client, _, near, far, _ = scene
-        await client.call(b"MSET", near, b"v", far, b"v")
-        assert await in_exec(client, b"DEL", near, far) == b":2\r\n"
-        assert [life.server.instruments.command_stats["del"].calls for life in one.lives.values()] == [
+    async def scenario(setup: Setup) -> None:
+        cluster, client, _, near, remote, _ = setup
+        await client.call(b"MSET", near, b"v", remote, b"v")
+        assert await in_exec(client, b"DEL", near, remote) == b":2\r\n"
+        assert [life.server.instruments.command_stats["del"].calls for life in cluster.lives.values()] == [
             1,
             0,
             0,
         ]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_malformed_write_of_several_keys_reaches_nobody() -> None:
-    """Half of it would otherwise be done."""
+def test_malformed_write_of_several_keys_is_not_forwarded() -> None:
+    """Otherwise half of it would be applied."""
 
-    async def scenario(scene: Scene) -> None:
-        _, client, forwarded, near, far, _ = scene
-        reply = await client.call(b"MSET", near, b"1", far)
+    async def scenario(setup: Setup) -> None:
+        _, client, forwarded, near, remote, _ = setup
+        reply = await client.call(b"MSET", near, b"1", remote)
         assert reply == b"-ERR wrong number of arguments for 'mset' command\r\n"
-        assert (await client.call(b"DEL", far, b"k" * 65536)).startswith(b"-ERR key must be")
+        assert (await client.call(b"DEL", remote, b"k" * 65536)).startswith(b"-ERR key must be")
         assert forwarded.sent == []
         assert await client.call(b"GET", near) == NIL
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("line", ["COPY SOURCE DESTINATION REPLACE", "BITOP OR DESTINATION SOURCE"])
-def test_command_runs_where_its_destination_is_written(line: str) -> None:
-    """Its sources are read from there, whoever coordinates them."""
+def test_command_runs_at_the_coordinator_of_its_destination(line: str) -> None:
+    """That node reads the sources, whichever node coordinates them."""
 
-    async def scenario(scene: Scene) -> None:
-        _, client, forwarded, near, far, third = scene
+    async def scenario(setup: Setup) -> None:
+        _, client, forwarded, near, remote, third = setup
         await client.call(b"SET", third, b"v")
-        for source, destination in (third, near), (near, far):
+        for source, destination in (third, near), (near, remote):
             words = line.encode().replace(b"SOURCE", source).replace(b"DESTINATION", destination).split()
-            assert await client.call(*words) == ONE
+            assert await client.call(*words) == REPLY_1
             assert await client.call(b"GET", destination) == bulk(b"v")
         assert [(sent.node, sent.words) for sent in forwarded.sent] == [("n2", words)]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
-    async def scenario(scene: Scene) -> None:
-        one, client, forwarded, near, far, third = scene
-        await client.call(b"SET", far, b"v")
+def test_rename_that_fails_half_way_leaves_both_keys_and_says_so() -> None:
+    async def scenario(setup: Setup) -> None:
+        cluster, client, forwarded, near, remote, third = setup
+        await client.call(b"SET", remote, b"v")
         forwarded.instead = dict.fromkeys(("n2", "n3"), Unavailable("it is away"))
-        fill_disk_after_one_commit(one.node("n1"))
-        reply = await client.call(b"RENAME", far, near)
+        fill_disk_after_one_commit(cluster.node("n1"))
+        reply = await client.call(b"RENAME", remote, near)
         assert reply.startswith(b"-OOM the disk is full")
         assert b"may have been applied: the new key was written, and the old key may still exist" in reply
-        assert await client.call(b"MGET", far, near) == b"*2\r\n" + bulk(b"v") * 2
+        assert await client.call(b"MGET", remote, near) == b"*2\r\n" + bulk(b"v") * 2
         assert await client.call(b"RENAME", near, third) == b"-UNAVAILABLE it is away\r\n"
         assert await client.call(b"GET", near) == bulk(b"v")
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 # EXEC.
@@ -288,30 +293,30 @@ def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
 def test_exec_runs_in_order_across_nodes() -> None:
     """A forwarded command runs before later ones of the EXEC, and after earlier ones."""
 
-    async def scenario(scene: Scene) -> None:
-        one, client, forwarded, near, far, _ = scene
+    async def scenario(setup: Setup) -> None:
+        cluster, client, forwarded, near, remote, _ = setup
         forwarded.gate = asyncio.Event()
         client.send(
             command(b"MULTI")
             + command(b"SET", near, b"1")
-            + command(b"DEL", far)
+            + command(b"DEL", remote)
             + command(b"APPEND", near, b"2")
             + command(b"SELECT", b"1")
             + command(b"SETEX", near, b"100", b"x")
             + command(b"SELECT", b"0")
-            + command(b"DEL", far)
+            + command(b"DEL", remote)
             + command(b"SADIK.GET", b"none", b"R", b"9")
             + command(b"GET", near)
             + command(b"EXEC")
         )
-        await one.pass_s(0.1)
-        assert (len(forwarded.sent), one.values("n1", near)) == (1, [b"1"])
+        await cluster.pass_s(0.1)
+        assert (len(forwarded.sent), cluster.values("n1", near)) == (1, [b"1"])
         forwarded.gate.set()
         refusal, none = b"-ERR r=9 exceeds the bucket's replica count (3)\r\n", b":0\r\n"
         replies = [OK, none, b":2\r\n", OK, OK, OK, none, refusal, bulk(b"12")]
         assert (await client.wait(11))[-1] == array(replies)
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 async def executed(client, *commands):
@@ -323,32 +328,32 @@ async def executed(client, *commands):
 @pytest.mark.parametrize("first", ["INCR K", "SET K v", "HSET K f v", "ZADD K 1 m"])
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_write_and_its_expiry_are_one_message_and_one_commit(first, nodes):
-    """So no key stays without its expiry if the asked node dies between the two commands."""
+    """So no key is left without its TTL if the client's node dies between the two commands."""
 
     async def scenario():
         async with Cluster(nodes) as cluster:
             client, (key,) = cluster.connect("n1"), cluster.keys_of(["n2"])
-            found = counted(cluster)
+            messages = counted(cluster)
             words = [key if word == "K" else word.encode() for word in first.split()]
             reply = await executed(client, words, [b"EXPIRE", key, b"100"], [b"TTL", key])
             assert reply.endswith(b":1\r\n:100\r\n")
-            assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
+            assert (messages[Kind.CALLS], messages[Kind.SETS]) == (1, 2)
 
     run(scenario())
 
 
-def test_a_write_begins_when_the_write_of_another_coordinator_has_ended():
+def test_a_write_in_exec_waits_for_the_previous_write_at_another_coordinator():
     async def scenario():
         async with Cluster(3) as cluster:
             (slow,), (quick,) = cluster.keys_of(["n2"]), cluster.keys_of(["n3"])
             await served(cluster)
             await spread(cluster)
-            found = counted(cluster)
+            messages = counted(cluster)
             cluster.delay = lambda: 0.02
             client = cluster.connect("n1")
             commands = [b"MULTI"], [b"INCR", slow], [b"INCR", quick], [b"EXEC"]
             client.send(b"".join(command(*words) for words in commands))
-            await cluster.wait_until(lambda: found[Kind.CALLS] == 2)
+            await cluster.wait_until(lambda: messages[Kind.CALLS] == 2)
             assert cluster.holds("n1", slow)
             assert not cluster.holds("n3", quick)
             assert (await client.wait(4))[-1] == array([b":1\r\n"] * 2)
@@ -356,7 +361,7 @@ def test_a_write_begins_when_the_write_of_another_coordinator_has_ended():
     run(scenario())
 
 
-def test_replies_that_are_too_long_for_one_message_all_come():
+def test_replies_that_exceed_one_message_all_arrive():
     async def scenario():
         async with Cluster(3) as cluster:
             client, (key,) = cluster.connect("n1"), cluster.keys_of(["n2"])

@@ -1,4 +1,4 @@
-"""EVALSHA and SCRIPT: scripts known by their digest, and what none may run."""
+"""EVALSHA and SCRIPT: scripts addressed by their SHA-1 digest, and commands that scripts may not run."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ def test_refused_commands() -> None:
 
 def test_scripts_are_known_by_their_digest() -> None:
     async def scenario(send: Send, world: World) -> None:
-        name = await send("SCRIPT", "LOAD", "return ARGV[1]")
-        assert name == interpreter.sha1(b"return ARGV[1]")
-        assert await send("EVALSHA", name.upper(), 0, "a") == b"a"
-        assert await send("EVALSHA_RO", name, 0, "a") == b"a"
-        assert await send("SCRIPT", "SHOW", name) == b"return ARGV[1]"
-        assert await send("SCRIPT", "EXISTS", name, "0" * 40) == [1, 0]
+        sha = await send("SCRIPT", "LOAD", "return ARGV[1]")
+        assert sha == interpreter.sha1(b"return ARGV[1]")
+        assert await send("EVALSHA", sha.upper(), 0, "a") == b"a"
+        assert await send("EVALSHA_RO", sha, 0, "a") == b"a"
+        assert await send("SCRIPT", "SHOW", sha) == b"return ARGV[1]"
+        assert await send("SCRIPT", "EXISTS", sha, "0" * 40) == [1, 0]
         assert await send("SCRIPT", "FLUSH") == b"OK"
-        assert await send("SCRIPT", "EXISTS", name) == [0]
-        assert str(await send("EVALSHA", name, 0, "a")) == "NOSCRIPT No matching script. Please use EVAL."
+        assert await send("SCRIPT", "EXISTS", sha) == [0]
+        assert str(await send("EVALSHA", sha, 0, "a")) == "NOSCRIPT No matching script. Please use EVAL."
         assert str(await send("SCRIPT", "KILL")).startswith("NOTBUSY")
         await send("EVAL", "return ARGV[1]", 0)
-        assert await send("EVALSHA", name, 0, "a") == b"a"
+        assert await send("EVALSHA", sha, 0, "a") == b"a"
 
     on_node(scenario)

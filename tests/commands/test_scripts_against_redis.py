@@ -1,6 +1,7 @@
-"""Scripts answer byte for byte as Redis runs them, in RESP2 and RESP3. Skipped where none is installed.
+"""Scripts reply byte for byte as in Redis, in RESP2 and RESP3. Skipped if Redis is not installed.
 
-The answers are those of Redis 7.0; ``lua/test_scripts.py`` has what 7.2 changed, such as the text of numbers.
+The replies are those of Redis 7.0. ``lua/test_scripts.py`` covers what 7.2 changed, such as number
+formatting.
 """
 
 from __future__ import annotations
@@ -512,7 +513,7 @@ def test_scripts_answer_as_with_redis(redis_port: int, protocol: int) -> None:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_random_scripts_answer_as_with_redis(redis_port: int, protocol: int) -> None:
-    """But for the text of numbers, which 7.2 made shorter, and addresses in memory."""
+    """Ignores memory addresses, and number formatting, which Redis 7.2 shortened."""
     scripts = RandomScripts(protocol)
     drawn = [draw() for _ in range(200) for draw in (scripts.of_functions, scripts.of_commands)]
     compare(redis_port, protocol, drawn, without_details)
@@ -524,7 +525,7 @@ def without_details(reply: bytes) -> bytes:
 
 
 def compare(port: int, protocol: int, scripts: list[str], reduced: Callable[[bytes], bytes]) -> None:
-    """Run each script on both, with three keys that are not there and one that is."""
+    """Run each script on Redis and on Sadik, with three missing keys and one existing key."""
     redis = Redis(port)
     assert b"redis_version:7.0." in redis("INFO", "server")
     redis("HELLO", str(protocol))
@@ -535,7 +536,7 @@ def compare(port: int, protocol: int, scripts: list[str], reduced: Callable[[byt
             client = world.connect()
             await client.call(b"HELLO", b"%d" % protocol)
             for script in scripts:
-                # Settings of cjson outlive a script there.
+                # In Redis, cjson settings outlive a script.
                 redis("SCRIPT", "FLUSH", "SYNC")
                 for words in (("FLUSHALL",), ("SET", "s", "some text")):
                     redis(*words)

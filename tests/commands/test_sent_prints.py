@@ -1,4 +1,4 @@
-"""Forwarded commands bring their sender's fingerprints. These save a question, and hide no write."""
+"""Forwarded commands carry their sender's fingerprints, which save a quorum read and hide no write."""
 
 from __future__ import annotations
 
@@ -47,9 +47,7 @@ async def write_everywhere(nodes: Nodes, words: list[str]) -> None:
         ("ZADD $new NX 1 a", 2),
     ],
 )
-def test_forwarding_takes_the_place_of_the_question(
-    monkeypatch: pytest.MonkeyPatch, case: str, count: int
-) -> None:
+def test_forwarding_replaces_the_quorum_read(monkeypatch: pytest.MonkeyPatch, case: str, count: int) -> None:
     """A command takes as many round trips at any replica as at its coordinator."""
 
     async def scenario() -> list[int | str]:
@@ -58,8 +56,8 @@ def test_forwarding_takes_the_place_of_the_question(
             slow_links(monkeypatch)
             for name in nodes.names:
                 caller, prefix = nodes.caller(name), f"{{t}}{name}:"
-                for one in cases_in(SETUP):
-                    await caller(*one.replace("$", prefix).split())
+                for line in cases_in(SETUP):
+                    await caller(*line.replace("$", prefix).split())
                 await nodes.pass_s(2 * ROUND_TRIP_S)
                 counts.append(await round_trips(nodes, caller, "alone", case, prefix))
             monkeypatch.undo()
@@ -106,9 +104,9 @@ def test_two_equal_copies_are_no_quorum_of_three(
             writer, reader = nodes.caller(third), nodes.caller(second)
             assert await writer("SADIK.QUORUM", "R", 1, "W", 1) == OK
             await writer(*new)
-            listen = nodes.deafen(second)
+            undeafen = nodes.deafen(second)
             await nodes.heal_behind(first)
-            listen()
+            undeafen()
             assert await reader("SADIK.QUORUM", "R", 3) == OK
             assert await reader(*words) == reply
 
@@ -116,7 +114,7 @@ def test_two_equal_copies_are_no_quorum_of_three(
 
 
 def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
-    """A forwarded command is late. It runs beside a command that began after an acknowledged write."""
+    """A delayed forwarded command shares a batch with a command that began after an acknowledged write."""
 
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
@@ -128,7 +126,7 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
 
             async def late(clients: object, sent: object) -> bytes:
                 await arrive
-                # The turn of this command is due first, and takes the forwarded command along.
+                # This command's turn comes first, and the forwarded command joins its batch.
                 await later.send(["GETEX", "k", "PERSIST"])
                 return await result_of(partial(run_calls, clients, sent))
 
@@ -137,10 +135,10 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
             )
             await early.send(["PERSIST", "k"])
             await nodes.pass_s(0.1)
-            listen = nodes.deafen(first)
+            undeafen = nodes.deafen(first)
             assert await nodes.caller(third)("SET", "k", "new") == OK
             await nodes.pass_s(0.1)
-            listen()
+            undeafen()
             arrive.set_result(None)
             assert await later.take() == ["new"]
             assert await early.take() == [0]

@@ -1,4 +1,5 @@
-"""Every transcript gets its replies: in both kinds of bucket, at each node, and in each way."""
+"""Every transcript gets its expected replies: in both kinds of bucket, at each node, and however it is
+sent."""
 
 from __future__ import annotations
 
@@ -18,9 +19,11 @@ async def differences(transcript: Transcript, bucket: str) -> list[str]:
 @pytest.mark.parametrize(
     ("transcript", "bucket"),
     [
-        pytest.param(one, bucket, id=f"{one.file.removesuffix('.txt')}: {one.title}-{bucket}")
-        for one in read_all()
-        for bucket in one.buckets
+        pytest.param(
+            transcript, bucket, id=f"{transcript.file.removesuffix('.txt')}: {transcript.title}-{bucket}"
+        )
+        for transcript in read_all()
+        for bucket in transcript.buckets
     ],
 )
 @pytest.mark.usefixtures("spread_owners")
@@ -43,7 +46,7 @@ def test_transcript(transcript: Transcript, bucket: str) -> None:
         ("between(1, 3)", 3, 4),
     ],
 )
-def test_notation_tells_replies_apart(expected: str, right: object, wrong: object) -> None:
+def test_notation_distinguishes_replies(expected: str, right: object, wrong: object) -> None:
     assert fits(expected, right)
     assert not fits(expected, wrong)
 

@@ -1,5 +1,7 @@
-"""Random commands get the replies of a real Redis: in each way and kind of bucket, on clusters of each size,
-and at a node that has missed writes. Skipped where no redis-server is installed.
+"""Random commands get the same replies as in a real Redis. Skipped if redis-server is not installed.
+
+This holds for each way of sending them, both kinds of bucket, each cluster size, and at a node that has
+missed writes.
 """
 
 from __future__ import annotations

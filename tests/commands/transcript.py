@@ -39,8 +39,8 @@ from tests.commands.nodes import BUCKETS, WAYS, Caller, Error, Nodes, Status
 
 FOLDER = Path(__file__).with_name("transcripts")
 ROLES = ("here", "next", "last")
-AT_ONCE_S = 0.25
-"""A client that is woken has its reply within this time. One that has none by then waits."""
+WAKEUP_S = 0.25
+"""A woken client gets its reply within this time. A client without a reply by then counts as blocked."""
 
 _KEY = re.compile(r"\$(\w+)")
 _COMMAND = re.compile(r"(?:@(?P<client>\S+) +)?(?P<words>.*?) *-> (?P<reply>.+)")
@@ -49,7 +49,7 @@ _NEVER_WRAPPED = {"MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH", "EVAL"}
 
 @dataclass(frozen=True)
 class Line:
-    """A command and its reply; without ``words`` only a reply."""
+    """A command and its expected reply. Without ``words``, only a reply to an earlier command."""
 
     number: int
     client: str
@@ -77,8 +77,8 @@ class Transcript:
 
 
 def read(file: str, text: str) -> list[Transcript]:
-    """The transcripts in the text of a file."""
-    found: list[Transcript] = []
+    """Parse the transcripts in the text of a file."""
+    transcripts: list[Transcript] = []
     block: list[Line] = []
     for number, line in enumerate(map(str.strip, text.splitlines()), 1):
         name, _, rest = line.partition(" ")
@@ -87,29 +87,33 @@ def read(file: str, text: str) -> list[Transcript]:
         if name in ("", "==", "!"):
             block = []
             if name == "==":
-                found.append(Transcript(file, rest))
+                transcripts.append(Transcript(file, rest))
             elif name == "!":
-                found[-1].steps.append(Fault(*rest.split()))
+                transcripts[-1].steps.append(Fault(*rest.split()))
         elif name in ("buckets:", "ways:"):
             assert set(rest.split()) <= set(BUCKETS if name == "buckets:" else WAYS), f"{file}:{number}"
-            setattr(found[-1], name[:-1], tuple(rest.split()))
+            setattr(transcripts[-1], name[:-1], tuple(rest.split()))
         else:
             parts = _COMMAND.fullmatch(line)
             assert parts is not None, f"{file}:{number}: a command needs '-> reply'"
-            one = Line(number, parts["client"] or "here", parts["words"], parts["reply"])
-            if not block or block[-1].client != one.client or block[-1].is_single or one.is_single:
+            parsed = Line(number, parts["client"] or "here", parts["words"], parts["reply"])
+            if not block or block[-1].client != parsed.client or block[-1].is_single or parsed.is_single:
                 block = []
-                found[-1].steps.append(block)
-            block.append(one)
-    return found
+                transcripts[-1].steps.append(block)
+            block.append(parsed)
+    return transcripts
 
 
 def read_all() -> list[Transcript]:
-    return [one for path in sorted(FOLDER.glob("*.txt")) for one in read(path.name, path.read_text())]
+    return [
+        transcript
+        for path in sorted(FOLDER.glob("*.txt"))
+        for transcript in read(path.name, path.read_text())
+    ]
 
 
 def fits(expected: str, reply: Any) -> bool:
-    """Whether a reply is as a transcript says."""
+    """Whether a reply matches the transcript's expectation."""
     return _fits(ast.parse(expected, mode="eval").body, reply)
 
 
@@ -144,11 +148,11 @@ class Play:
         self._missing = ""
 
     async def first_difference(self, transcript: Transcript) -> str:
-        """Play up to the first wrong reply, and describe it; nothing if all are right."""
+        """Play up to the first wrong reply and describe it. Returns an empty string if all replies match."""
         difference = ""
         for step in transcript.steps:
             if isinstance(step, Fault):
-                await self._strike(step)
+                await self._inject(step)
             elif difference := await self._say(step):
                 break
         for caller in self._callers.values():
@@ -156,7 +160,7 @@ class Play:
         await self._nodes.rest()
         return difference and f"{transcript.file}:{difference} ({self._way}, here is {self._names['here']})"
 
-    async def _strike(self, fault: Fault) -> None:
+    async def _inject(self, fault: Fault) -> None:
         nodes = self._nodes
         match fault.verb:
             case "pass":
@@ -186,15 +190,15 @@ class Play:
             self._callers[client] = self._nodes.caller(self._names[client.partition(".")[0]])
         for line, reply in zip(block, await self._replies(self._callers[client], block), strict=True):
             if not fits(self._with_keys(line.reply), reply):
-                came = repr(reply).replace(self._prefix, "$")
-                return f"{line.number}: @{client} {line.words} -> {came}, not {line.reply}"
+                actual = repr(reply).replace(self._prefix, "$")
+                return f"{line.number}: @{client} {line.words} -> {actual}, not {line.reply}"
         return ""
 
     async def _replies(self, caller: Caller, block: list[Line]) -> list[Any]:
         commands = [shlex.split(self._with_keys(line.words)) for line in block if line.words]
         if block[0].is_single:
             await caller.send(*commands)
-            await self._nodes.pass_s(AT_ONCE_S)
+            await self._nodes.pass_s(WAKEUP_S)
             return await caller.take() if caller.arrived() else [Status("waits")]
         way = self._way
         if way != "alone" and any(words[0].upper() in _NEVER_WRAPPED for words in commands):
@@ -203,4 +207,4 @@ class Play:
         return await caller.run(way, commands, list(keys))
 
     def _with_keys(self, text: str) -> str:
-        return _KEY.sub(lambda found: self._prefix + found[1], text)
+        return _KEY.sub(lambda match: self._prefix + match[1], text)

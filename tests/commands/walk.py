@@ -1,7 +1,7 @@
 """Random commands of all types, and a comparison of their replies from Redis and from Sadik.
 
-No reply depends on chance or on the clock: random picks take all elements, streams get their ids, and no
-expiry is near. A command that may wait follows a push.
+No reply depends on chance or on the clock: random picks take all elements, stream ids are explicit, and no
+key is about to expire. A command that may block follows a push.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.commands.nodes import Nodes, parse, serving, unwrapped, wrapped
 from tests.node.cluster import run
 
 FAR_S = 9_000_000_000
-"""A time of the 23rd century."""
+"""A Unix time in the 23rd century."""
 
 FORMS = {
     "string": """
@@ -68,9 +68,8 @@ FORMS = {
     """,
     "sketch": "PFADD K M | PFADD K M M M | PFCOUNT K | PFCOUNT K K | PFMERGE K K",
 }
-"""Forms of commands by the type of their keys. One of the choices in brackets is taken, and ``;`` parts two
-commands. ``Walk._word`` fills in the words that stand for something.
-"""
+"""Command templates by key type. One of the choices in parentheses is picked, and ``;`` separates two
+commands. ``Walk._word`` fills in the placeholders."""
 
 NEWER_FORMS = {
     "fields": """
@@ -102,7 +101,7 @@ FIRST_AND_LAST = {
     "stream": ("XADD K NEW M V", "XTRIM K MAXLEN 0"),
     "sketch": ("PFADD K M", "PEXPIRE K -1"),
 }
-"""By type, a form that makes a key and one that empties it."""
+"""For each type, a template that creates a key and one that empties it."""
 
 CONTENTS = {
     "string": "GET K",
@@ -123,7 +122,7 @@ MAY_WAIT = {"BLPOP", "BRPOP", "BLMPOP", "BLMOVE", "BRPOPLPUSH", "BZPOPMIN", "BZP
 
 Command = list[str]
 SHOWN = 12
-"""Commands that a failure shows before the wrong reply."""
+"""How many commands a failure report shows before the wrong reply."""
 
 
 def forms_in(text: str) -> list[str]:
@@ -165,7 +164,8 @@ class Walk:
         return self._for_each_key(lambda kind: FIRST_AND_LAST[kind][1] + " | TYPE K")
 
     def touch(self) -> list[Command]:
-        """One command for each key. Only the first one meets a copy that is not repaired yet."""
+        """One command for each key, because only the first access finds a replica that is not repaired
+        yet."""
         return self._for_each_key(lambda kind: self._rng.choice([FOR_ALL_TYPES, _ALL_FORMS[kind]]))
 
     def _for_each_key(self, forms_of: Callable[[str], str]) -> list[Command]:
@@ -177,14 +177,14 @@ class Walk:
         ]
 
     def _drawn(self, forms: str, kind: str, first_key: str = "") -> list[Command]:
-        """The commands of one of some forms."""
+        """Pick one of the templates, and fill it in."""
         form = self._rng.choice(forms_in(forms))
         form = re.sub(r"\((.*?)\)", lambda found: self._rng.choice(found[1].split("|")), form)
         self._next_key = first_key
         return [[self._word(word, kind) for word in part.split()] for part in form.split(";")]
 
     def contents(self) -> list[Command]:
-        """Commands that read all that the keys have."""
+        """Commands that read the whole contents of every key."""
         return [
             [key if word == "K" else word for word in form.split()]
             for kind, keys in self._keys.items()
@@ -229,17 +229,17 @@ class Walk:
 
 
 def comparable(command: Command, reply: Any) -> Any:
-    """A reply without what may differ: the order in sets and hashes, and the clock."""
+    """Normalize a reply by removing what may differ: the order in sets and hashes, and the clock."""
     name = command[0]
     if isinstance(reply, list) and name in _UNORDERED:
         return sorted(reply)
     if isinstance(reply, list) and name == "HGETALL":
         return sorted(zip(reply[::2], reply[1::2], strict=True))
     if isinstance(reply, list) and name in ("HTTL", "HPTTL"):
-        return [min(one, 1) for one in reply]
+        return [min(ttl, 1) for ttl in reply]
     if isinstance(reply, int) and reply > 0:
-        first_far = {"EXPIRETIME": FAR_S, "PEXPIRETIME": 1000 * FAR_S}.get(name, 0)
-        if name in ("TTL", "PTTL") or reply < first_far:
+        earliest_fixed = {"EXPIRETIME": FAR_S, "PEXPIRETIME": 1000 * FAR_S}.get(name, 0)
+        if name in ("TTL", "PTTL") or reply < earliest_fixed:
             return "some time"
     return reply
 
@@ -252,18 +252,18 @@ class Block:
 
 
 Parts = list[list[Block]]
-"""The blocks of a walk: on a healthy cluster, while a node is cut off, after its return, and a last look."""
+"""The blocks of a walk: on a healthy cluster, while a node is cut off, after its return, and a final read."""
 
 
 def planned(redis: Redis, rng: random.Random, types: list[str], prefix: str, way: str, length: int) -> Parts:
-    """A walk with ``length`` random blocks in each part, and the replies of Redis.
+    """A walk with ``length`` random blocks in each part, and Redis' replies.
 
-    These are taken beforehand, because virtual time has no sockets.
+    The replies are recorded beforehand, because virtual time has no sockets.
     """
     walk = Walk(rng, types, prefix)
     redis("FLUSHALL")
 
-    def asked(commands: list[Command]) -> Block:
+    def recorded(commands: list[Command]) -> Block:
         keys = list(dict.fromkeys(word for words in commands for word in words if word in walk.keys))
         # Redis 7.0 refuses these in a script. Sadik runs them there as in a transaction.
         its_way = "multi" if way == "eval" and any(words[0] in MAY_WAIT for words in commands) else way
@@ -273,13 +273,13 @@ def planned(redis: Redis, rng: random.Random, types: list[str], prefix: str, way
         )
 
     def blocks() -> list[Block]:
-        return [asked(walk.block()) for _ in range(length)]
+        return [recorded(walk.block()) for _ in range(length)]
 
     return [
-        [asked(walk.fill()), *blocks()],
-        [*blocks(), asked(walk.empty())],
-        [asked(walk.touch()), *blocks()],
-        [asked(walk.contents())],
+        [recorded(walk.fill()), *blocks()],
+        [*blocks(), recorded(walk.empty())],
+        [recorded(walk.touch()), *blocks()],
+        [recorded(walk.contents())],
     ]
 
 
@@ -294,30 +294,30 @@ class Walker:
         self.difference = ""
 
     async def go(self, blocks: list[Block], names: list[str], state: str) -> None:
-        """Send each block to one of some nodes. After a wrong reply nothing more is sent."""
+        """Send each block to a random node of ``names``. Stop after a wrong reply."""
         for block in blocks:
             if self.difference:
                 return
             name = self._rng.choice(names)
             replies = await self._callers[name].run(self._way, block.commands, block.keys)
-            for at, (words, reply) in enumerate(zip(block.commands, replies, strict=True)):
+            for index, (words, reply) in enumerate(zip(block.commands, replies, strict=True)):
                 self.done.append(
-                    (words, f"{name}, {state}, {at + 1} of {len(replies)}: {words} -> {reply!r}")
+                    (words, f"{name}, {state}, {index + 1} of {len(replies)}: {words} -> {reply!r}")
                 )
-                if comparable(words, reply) != comparable(words, block.expected[at]):
+                if comparable(words, reply) != comparable(words, block.expected[index]):
                     keys = set(words) & set(block.keys)
-                    lines = [line for one, line in self.done if keys & set(one)][-SHOWN:]
-                    self.difference = "\n".join([*lines, f"but Redis: {block.expected[at]!r}"])
+                    lines = [line for command, line in self.done if keys & set(command)][-SHOWN:]
+                    self.difference = "\n".join([*lines, f"but Redis: {block.expected[index]!r}"])
                     return
 
 
 async def first_difference(nodes: Nodes, parts: Parts, way: str, rng: random.Random, behind: str) -> str:
-    """Do a walk, in which the node ``behind`` misses the second part, if one is named."""
-    before, meanwhile, after, look = parts
+    """Run a walk. If ``behind`` names a node, that node misses the second part."""
+    before, meanwhile, after, final_read = parts
     walker, names = Walker(nodes, way, rng), nodes.names
     await walker.go(before, names, "healthy")
     if behind:
-        # A write that is still on its way would be lost, and its replica could make a quorum with a fallback.
+        # A write still in flight would be lost, and its replica could form a quorum with a fallback.
         await nodes.pass_s(0.01)
         await nodes.cut_off(behind)
         await walker.go(meanwhile, [name for name in names if name != behind], f"{behind} is cut off")
@@ -325,13 +325,13 @@ async def first_difference(nodes: Nodes, parts: Parts, way: str, rng: random.Ran
         await walker.go(after, [behind], "behind")
     else:
         await walker.go(meanwhile + after, names, "healthy")
-    await walker.go(look, names, "at the end")
+    await walker.go(final_read, names, "at the end")
     await nodes.rest()
     return walker.difference
 
 
 def differences(redis: Redis, count: int, state: str, bucket: str, way: str, seed: int) -> list[str]:
-    """Do four walks on one cluster. Each has two types, so that all types take part."""
+    """Run four walks on one cluster. Each has two types, so that all types are covered."""
     rng = random.Random(f"{count}/{state}/{bucket}/{way}/{seed}")
     types = rng.sample(list(FORMS), len(FORMS))
     walks, length = [], 4 + 8 * (seed % 4)
@@ -349,6 +349,6 @@ def differences(redis: Redis, count: int, state: str, bucket: str, way: str, see
             for number, parts in enumerate(walks):
                 behind = nodes.names[(seed + number) % count] if state == "behind" else ""
                 found.append(await first_difference(nodes, parts, way, rng, behind))
-        return [one for one in found if one]
+        return [difference for difference in found if difference]
 
     return run(scenario())

@@ -1,4 +1,4 @@
-"""Frames between sites are compressed where that pays, and arrive as they were."""
+"""Frames between sites are compressed where that saves bytes, and arrive unchanged."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ def frame(payload: bytes) -> bytes:
 
 
 def read(data: bytes) -> list[frames.Frame]:
-    return [one for message in frames.Reader(LIMIT).feed(data) for one in unpacked(message, LIMIT)]
+    return [inner for message in frames.Reader(LIMIT).feed(data) for inner in unpacked(message, LIMIT)]
 
 
-def test_text_leaves_smaller_and_arrives_as_it_was() -> None:
+def test_text_is_compressed_and_arrives_unchanged() -> None:
     payloads = [b"%d: a value like many others; " % number * 20 for number in range(5)]
     data = b"".join(map(frame, payloads))
     packed = Compression().pack(data, LIMIT)
     assert len(packed) < len(data) / 5
-    assert [(one.kind, one.request, one.payload) for one in read(packed)] == [
+    assert [(decoded.kind, decoded.request, decoded.payload) for decoded in read(packed)] == [
         (Kind.SETS, 7, payload) for payload in payloads
     ]
 
 
-def test_what_does_not_get_smaller_is_tried_less_and_less() -> None:
-    """And again at once, when something has."""
+def test_compression_backs_off_on_incompressible_data() -> None:
+    """The backoff resets as soon as something compresses."""
     compression, noise = Compression(), frame(random.Random(1).randbytes(2000))
     text, tried = frame(b"text " * 400), []
     for number in range(40):
@@ -47,20 +47,20 @@ def test_what_does_not_get_smaller_is_tried_less_and_less() -> None:
 
 
 @pytest.mark.parametrize("size", [LEAST_BYTES - 1, LIMIT + 1])
-def test_short_turns_and_very_long_ones_are_sent_as_they_are(size: int) -> None:
+def test_very_short_and_very_long_writes_are_not_compressed(size: int) -> None:
     data = b"a" * size
     assert Compression().pack(data, LIMIT) is data
 
 
-def test_a_compressed_frame_that_is_none_ends_the_link() -> None:
-    """Also one that would take all memory."""
+def test_an_invalid_compressed_frame_is_a_protocol_error() -> None:
+    """This includes a decompression bomb."""
     compressor = zstandard.ZstdCompressor()
     inner = frames.encode(Kind.COMPRESSED, 0, (compressor.compress(frame(b"x")),))
-    for payload, said in (
+    for payload, message in (
         (b"no zstd", "cannot decompress"),
         (compressor.compress(bytes(LIMIT + 1)), "bytes, but the limit is"),
         (compressor.compress(frame(b"x" * 100)[:-1]), "truncated or nested frame"),
         (compressor.compress(inner), "truncated or nested frame"),
     ):
-        with pytest.raises(ProtocolError, match=said):
+        with pytest.raises(ProtocolError, match=message):
             read(frames.encode(Kind.COMPRESSED, 0, (payload,)))

@@ -1,4 +1,4 @@
-"""Connections between nodes: their ends."""
+"""How a connection between nodes is closed, and how its bytes are passed on."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from sadik.comms.link import Link
 from sadik.env.clock import SystemClock
 
 
-def test_bytes_for_a_connection_that_has_just_ended_go_nowhere() -> None:
-    """The other side's reset may come in the turn that wrote them; the link is told as always."""
+def test_write_to_a_just_aborted_connection_is_dropped_silently() -> None:
+    """The peer's reset may arrive in the same turn as the write. The link is notified as usual."""
     errors: list[dict[str, Any]] = []
 
     async def run() -> None:
@@ -45,32 +45,33 @@ def test_bytes_for_a_connection_that_has_just_ended_go_nowhere() -> None:
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_last_words_arrive_though_the_other_side_speaks_too(
+def test_close_delivers_buffered_bytes_despite_unread_input(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    """A socket closed with unread bytes resets the connection, and takes back what was not read yet."""
+    """Closing a socket with unread input resets the connection, which discards what the peer has not read
+    yet."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        made: list[PeerConnection] = []
+        connections: list[PeerConnection] = []
 
         def make() -> PeerConnection:
-            made.append(PeerConnection(lambda _: None, timeout_ms=1000))
-            return made[-1]
+            connections.append(PeerConnection(lambda _: None, timeout_ms=1000))
+            return connections[-1]
 
         server = await loop.create_server(make, "127.0.0.1", 0)
-        words = b"x" * 100_000
+        payload = b"x" * 100_000
         with socket.create_connection(server.sockets[0].getsockname()) as peer:
             async with asyncio.timeout(20):
-                while not made:  # noqa: ASYNC110
+                while not connections:  # noqa: ASYNC110
                     await asyncio.sleep(0.001)
-            made[0].write(words)
-            # In one step with the end: nobody reads it any more.
+            connections[0].write(payload)
+            # Sent in the same turn as the close, so these bytes stay unread.
             peer.sendall(b"a sign of life")
-            made[0].close()
+            connections[0].close()
             peer.settimeout(20)
             heard = await loop.run_in_executor(None, read_all, peer)
-            assert heard == words
+            assert heard == payload
         server.close()
         await server.wait_closed()
 
@@ -79,30 +80,30 @@ def test_last_words_arrive_though_the_other_side_speaks_too(
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_end_of_a_connection_that_the_other_side_has_reset_is_no_error(
+def test_closing_a_connection_that_the_peer_has_reset_is_no_error(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    """Its reset comes between two steps of the loop: the system says "not connected" then."""
+    """The reset arrives between two turns of the loop, so the OS reports "not connected"."""
     errors: list[dict[str, Any]] = []
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: errors.append(context))
-        made: list[PeerConnection] = []
+        connections: list[PeerConnection] = []
 
         def make() -> PeerConnection:
-            made.append(PeerConnection(lambda _: None, timeout_ms=1000))
-            return made[-1]
+            connections.append(PeerConnection(lambda _: None, timeout_ms=1000))
+            return connections[-1]
 
         server = await loop.create_server(make, "127.0.0.1", 0)
         peer = socket.create_connection(server.sockets[0].getsockname())
         async with asyncio.timeout(20):
-            while not made:  # noqa: ASYNC110
+            while not connections:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
         peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         peer.close()
-        made[0].close()
-        made[0].abort()
+        connections[0].close()
+        connections[0].abort()
         for _ in range(3):
             await asyncio.sleep(0)
         server.close()
@@ -120,7 +121,7 @@ def read_all(peer: socket.socket) -> bytes:
     return bytes(heard)
 
 
-def test_bytes_keep_their_order_when_the_socket_is_full_at_times() -> None:
+def test_bytes_keep_their_order_when_the_socket_buffer_fills_up() -> None:
     """A link sends straight to its socket only while the event loop has nothing queued."""
     rng, links = random.Random(1), []
 
@@ -128,9 +129,9 @@ def test_bytes_keep_their_order_when_the_socket_is_full_at_times() -> None:
         links.append(Link(Mock(), wire, None, payload_bytes_max=1000, clock=SystemClock()))
         return links[0]
 
-    async def run(near, far) -> None:
+    async def run(local, remote) -> None:
         transport, wire = await asyncio.get_running_loop().create_unix_connection(
-            lambda: PeerConnection(attach, timeout_ms=1000), sock=near
+            lambda: PeerConnection(attach, timeout_ms=1000), sock=local
         )
         sent, received, queues = bytearray(), bytearray(), set()
         for number in range(2000):
@@ -139,17 +140,17 @@ def test_bytes_keep_their_order_when_the_socket_is_full_at_times() -> None:
                 links[0].write(data)
                 queues.add(wire.queued_bytes() > 0)
             with suppress(BlockingIOError):
-                received += far.recv(15_000, socket.MSG_DONTWAIT)
+                received += remote.recv(15_000, socket.MSG_DONTWAIT)
             if number % 2:
                 await asyncio.sleep(0)
         transport.abort()
         links[0].write(b"too late")
         await asyncio.sleep(0)
-        assert (received, queues, far.recv(100)) == (sent, {False, True}, b"")
+        assert (received, queues, remote.recv(100)) == (sent, {False, True}, b"")
 
-    near, far = socket.socketpair()
-    with near, far, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(run(near, far))
+    local, remote = socket.socketpair()
+    with local, remote, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(run(local, remote))
 
 
 class Wrapper:
@@ -184,40 +185,40 @@ class Decoding(Wrapper):
 def test_received_bytes_pass_through_the_wrappers_of_a_transport(new_loop, wrap, expected) -> None:
     """``set_protocol`` would remove a wrapper from the socket. uvloop caches ``data_received``."""
 
-    async def run(near, far) -> bytes:
+    async def run(local, remote) -> bytes:
         loop, link = asyncio.get_running_loop(), Mock()
         received = loop.create_future()
         link.stream.receive = received.set_result
         transport, _ = await loop.create_unix_connection(
-            lambda: wrap(PeerConnection(lambda _: link, timeout_ms=1000)), sock=near
+            lambda: wrap(PeerConnection(lambda _: link, timeout_ms=1000)), sock=local
         )
-        far.sendall(b"frame")
+        remote.sendall(b"frame")
         try:
             return await asyncio.wait_for(received, 20)
         finally:
             transport.abort()
 
-    near, far = socket.socketpair()
-    with near, far, asyncio.Runner(loop_factory=new_loop) as runner:
-        assert runner.run(run(near, far)) == expected
+    local, remote = socket.socketpair()
+    with local, remote, asyncio.Runner(loop_factory=new_loop) as runner:
+        assert runner.run(run(local, remote)) == expected
 
 
 def test_event_loop_calls_the_link_of_a_plain_stream_directly() -> None:
     """A method in between would cost a Python call per packet."""
 
-    async def run(near, far) -> str:
+    async def run(local, remote) -> str:
         loop, link = asyncio.get_running_loop(), Mock()
         caller = loop.create_future()
         link.stream.receive = lambda _: caller.set_result(sys._getframe(1).f_code.co_name)
         transport, _ = await loop.create_unix_connection(
-            lambda: PeerConnection(lambda _: link, timeout_ms=1000), sock=near
+            lambda: PeerConnection(lambda _: link, timeout_ms=1000), sock=local
         )
-        far.sendall(b"frame")
+        remote.sendall(b"frame")
         try:
             return await asyncio.wait_for(caller, 20)
         finally:
             transport.abort()
 
-    near, far = socket.socketpair()
-    with near, far:
-        assert uvloop.run(run(near, far)) != "data_received"
+    local, remote = socket.socketpair()
+    with local, remote:
+        assert uvloop.run(run(local, remote)) != "data_received"

@@ -1,4 +1,4 @@
-"""Errors on the wire: every class comes back as itself."""
+"""Errors on the wire: every error class survives encoding and decoding."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ B = NodeId("b")
 
 @pytest.mark.parametrize("kind", CLASSES, ids=lambda kind: kind.__name__)
 def test_every_error_comes_back_as_its_class(kind: type[SadikError]) -> None:
-    """A new class of errors needs nothing here, unless it is made of more than a text."""
-    came = decode_failure(encode_failure(kind("text")), B)
-    assert type(came) is kind
-    assert str(came) == "text"
-    assert vars(came) == vars(kind("text"))
+    """A new error class needs no change here, unless it has fields besides its text."""
+    decoded = decode_failure(encode_failure(kind("text")), B)
+    assert type(decoded) is kind
+    assert str(decoded) == "text"
+    assert vars(decoded) == vars(kind("text"))
 
 
-def test_class_of_a_newer_version_is_known_by_its_code() -> None:
-    came = decode_failure(encode(ErrorMessage("UNAVAILABLE", "TooWindy", "text", True)), B)
-    assert type(came) is Unavailable
-    assert came.maybe_applied
+def test_unknown_error_class_is_decoded_by_its_code() -> None:
+    decoded = decode_failure(encode(ErrorMessage("UNAVAILABLE", "TooWindy", "text", True)), B)
+    assert type(decoded) is Unavailable
+    assert decoded.maybe_applied
     assert type(decode_failure(encode(ErrorMessage("WINDY", "TooWindy", "text")), B)) is SadikError
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x90", encode(ErrorMessage("A", "B", "x" * 1001))])
-def test_what_is_no_error_is_one_of_the_protocol(payload: bytes) -> None:
+def test_malformed_error_payload_is_a_protocol_error(payload: bytes) -> None:
     assert type(decode_failure(payload, B)) is ProtocolError
 
 
 def test_reasons_of_a_quorum_are_bounded() -> None:
     error = QuorumMissed("text", reasons=tuple((f"n{number}", "x" * 5000) for number in range(100)))
-    came = decode_failure(encode_failure(error), B)
-    assert isinstance(came, QuorumMissed)
-    assert len(came.reasons) == REASONS_MAX
-    assert came.reasons[0] == ("n0", "x" * REASON_CHARACTERS_MAX)
+    decoded = decode_failure(encode_failure(error), B)
+    assert isinstance(decoded, QuorumMissed)
+    assert len(decoded.reasons) == REASONS_MAX
+    assert decoded.reasons[0] == ("n0", "x" * REASON_CHARACTERS_MAX)

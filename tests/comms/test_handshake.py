@@ -1,4 +1,4 @@
-"""The handshake's two machines, without a network: who comes to trust whom, and who does not."""
+"""The two state machines of the handshake, without a network: which peers are accepted, and which refused."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def sides(
     theirs: bytes | None = SECRET,
     wanted: str = "a",
 ) -> tuple[InboundHandshake, OutboundHandshake]:
-    """The dialled side, us, and the dialling one."""
+    """Return the inbound side (us) and the outbound side (them)."""
     entropy = SystemEntropy()
     return (
         InboundHandshake(us, keys_of(secret), entropy),
@@ -52,7 +52,7 @@ def sides(
 
 
 @pytest.mark.parametrize("secret", [SECRET, None])
-def test_both_sides_know_each_other_afterwards(secret: bytes | None) -> None:
+def test_both_sides_learn_each_others_identity(secret: bytes | None) -> None:
     us, them = sides(secret=secret, theirs=secret)
     assert not them.has_greeted
     hello = them.on_challenge(only_frame(us.challenge()))
@@ -71,7 +71,7 @@ def test_side_without_the_secret_is_refused(secret: bytes | None, theirs: bytes 
 
 @pytest.mark.parametrize("secret", [b"another secret!!", None])
 def test_dialled_side_must_know_the_secret_too(secret: bytes | None) -> None:
-    """Else anyone at a node's old address would be given the cluster's writes."""
+    """Otherwise any process at a node's old address would receive the cluster's writes."""
     us, them = sides()
     hello = only_frame(them.on_challenge(only_frame(us.challenge())))
     us.on_hello(hello)
@@ -86,7 +86,7 @@ NEW = b"a newer secret!!"
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "is_let_in"),
+    ("ours", "theirs", "is_accepted"),
     [
         ((SECRET,), (NEW, SECRET), True),
         ((NEW, SECRET), (SECRET,), True),
@@ -99,21 +99,21 @@ NEW = b"a newer secret!!"
         ((None,), (NEW, SECRET), False),
     ],
 )
-def test_nodes_meet_while_the_secret_is_replaced(
-    ours: tuple[bytes | None, ...], theirs: tuple[bytes | None, ...], is_let_in: bool
+def test_nodes_connect_during_a_secret_rotation(
+    ours: tuple[bytes | None, ...], theirs: tuple[bytes | None, ...], is_accepted: bool
 ) -> None:
-    """Each node knows the old secret, both or the new one: neighbours in that order let each other in."""
+    """A node knows the old secret, both, or the new one. Nodes at adjacent stages accept each other."""
     entropy = SystemEntropy()
     us = InboundHandshake(US, keys_of(*ours), entropy)
     them = OutboundHandshake(THEM, keys_of(*theirs), entropy, lane=DATA, wanted="a")
     answer = us.on_hello(only_frame(them.on_challenge(only_frame(us.challenge()))))
-    assert isinstance(answer, GreetedPeer) == is_let_in
-    if is_let_in:
+    assert isinstance(answer, GreetedPeer) == is_accepted
+    if is_accepted:
         assert them.on_answer(only_frame(us.welcome())) == US
 
 
-def test_proof_cannot_be_sent_back_to_its_maker() -> None:
-    """Both sides use one key: what one has proven must not serve the other."""
+def test_reflected_proof_is_refused() -> None:
+    """Both sides use the same key, so one side's proof must not be valid for the other."""
     us, them = sides()
     hello = msgspec.msgpack.decode(
         only_frame(them.on_challenge(only_frame(us.challenge()))).payload, type=Hello
@@ -125,8 +125,8 @@ def test_proof_cannot_be_sent_back_to_its_maker() -> None:
 @pytest.mark.parametrize(
     "field", ["nonce", "lane", "wanted", "cluster", "cluster_id", "node", "actor", "directory", "proof"]
 )
-def test_every_field_of_a_hello_is_proven(field: str) -> None:
-    """What is changed on the way is found out."""
+def test_every_field_of_a_hello_is_authenticated(field: str) -> None:
+    """Tampering in transit is detected."""
     us, them = sides(Identity("c", "", NodeId("a"), 1, 2), Identity("c", "", NodeId("b"), 21, 22), wanted="")
     hello = msgspec.msgpack.decode(
         only_frame(them.on_challenge(only_frame(us.challenge()))).payload, type=Hello
@@ -149,7 +149,7 @@ def test_every_field_of_a_hello_is_proven(field: str) -> None:
 
 
 @pytest.mark.parametrize("field", ["cluster", "cluster_id", "node", "actor", "directory", "proof"])
-def test_every_field_of_a_welcome_is_proven(field: str) -> None:
+def test_every_field_of_a_welcome_is_authenticated(field: str) -> None:
     us, them = sides(Identity("c", "", NodeId("a"), 1, 2), Identity("c", "", NodeId("b"), 21, 22), wanted="")
     us.on_hello(only_frame(them.on_challenge(only_frame(us.challenge()))))
     welcome = msgspec.msgpack.decode(only_frame(us.welcome()).payload, type=Welcome)
@@ -179,26 +179,26 @@ CLUSTERS = [
 
 @pytest.mark.parametrize(("us", "them", "same"), CLUSTERS)
 def test_clusters_do_not_mix(us: Identity, them: Identity, same: bool) -> None:
-    """A node that is not born yet has no cluster, and may still have been told which one it is to join."""
+    """A new node has no cluster yet, but may be configured with the name of the one to join."""
     dialled, dialling = sides(us, them)
     answer = dialled.on_hello(only_frame(dialling.on_challenge(only_frame(dialled.challenge()))))
     assert isinstance(answer, GreetedPeer if same else Refuse)
 
 
-def test_who_is_not_wanted_is_told_so() -> None:
+def test_dialling_the_wrong_node_is_refused_with_both_names() -> None:
     us, them = sides(wanted="z")
     answer = us.on_hello(only_frame(them.on_challenge(only_frame(us.challenge()))))
     assert answer == Refuse(NOT_ADMITTED, "this is node a, not z")
 
 
 @given(payload=st.binary(max_size=100), kind=st.integers(1, 6))
-def test_no_frame_harms_either_side(payload: bytes, kind: int) -> None:
-    """An answer, or a ProtocolError: nothing else may come out."""
+def test_arbitrary_frames_crash_neither_side(payload: bytes, kind: int) -> None:
+    """The only allowed outcomes are a reply and a ProtocolError."""
     frame = Frame(kind, 0, payload)
     us, them = sides()
-    for take in (us.on_hello, them.on_challenge, them.on_answer):
+    for handle in (us.on_hello, them.on_challenge, them.on_answer):
         try:
-            take(frame)
+            handle(frame)
         except ProtocolError:
             continue
 
@@ -207,15 +207,15 @@ BAD_NAMES = ["", "x" * 65, "a b", "a\n", "ä", "../etc"]
 
 
 @pytest.mark.parametrize("name", BAD_NAMES)
-def test_names_that_no_node_can_have_are_no_greeting(name: str) -> None:
-    """They would end up in logs, in metrics and in other nodes' tables."""
+def test_hello_with_an_invalid_node_name_is_a_protocol_error(name: str) -> None:
+    """Such names would end up in logs, in metrics and in other nodes' tables."""
     hello = Hello(bytes(16), 0, "", "c", CLUSTER_ID, name, 1, 2, b"")
     us, _ = sides(secret=None)
     with pytest.raises(ProtocolError):
         us.on_hello(Frame(Kind.HELLO, 0, encode(hello)))
 
 
-def test_longest_messages_fit_into_a_greeting() -> None:
+def test_longest_handshake_messages_fit_the_size_limit() -> None:
     entropy = SystemEntropy()
     long = Identity("c" * 64, CLUSTER_ID, NodeId("n" * 64), 2**64 - 1, 2**64 - 1)
     us = InboundHandshake(long, keys_of(SECRET), entropy)
@@ -229,7 +229,7 @@ def test_longest_messages_fit_into_a_greeting() -> None:
 
 
 def test_newer_fields_are_ignored() -> None:
-    """New ones come last: an older node of this version goes on without them."""
+    """New fields are appended, so an older node of the same protocol version can ignore them."""
     us, them = sides(secret=None, theirs=None)
     challenge = only_frame(us.challenge())
     longer = msgspec.msgpack.encode([*msgspec.msgpack.decode(challenge.payload), "new"])
@@ -240,8 +240,8 @@ def test_newer_fields_are_ignored() -> None:
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [("sha256", "blake3"), ("blake3", "sha256")])
-def test_node_with_another_hash_is_refused_by_name(ours: str, theirs: str) -> None:
-    """A greeting that names no hash, as those of earlier versions, means BLAKE3."""
+def test_node_with_another_hash_is_refused_naming_both_hashes(ours: str, theirs: str) -> None:
+    """A HELLO that names no hash, as in earlier versions, means BLAKE3."""
     us, them = sides(US._replace(hash=ours), THEM._replace(hash=theirs, cluster_id="f" * 32))
     hello = only_frame(them.on_challenge(only_frame(us.challenge())))
     assert b"blake3" not in hello.payload
@@ -251,7 +251,7 @@ def test_node_with_another_hash_is_refused_by_name(ours: str, theirs: str) -> No
 
 
 @pytest.mark.parametrize("other", [THEM._replace(hash="sha256"), THEM._replace(cluster_id="")])
-def test_node_with_the_same_hash_or_without_a_cluster_is_let_in(other: Identity) -> None:
+def test_node_with_the_same_hash_or_without_a_cluster_is_accepted(other: Identity) -> None:
     us, them = sides(US._replace(hash="sha256"), other)
     assert us.on_hello(only_frame(them.on_challenge(only_frame(us.challenge())))).identity == other
     assert them.on_answer(only_frame(us.welcome())) == US._replace(hash="sha256")

@@ -1,4 +1,4 @@
-"""What strangers and broken peers may do on the peer port: each limit, reached."""
+"""Unauthenticated clients (strangers) and broken peers on the peer port. The tests reach each limit."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ VERSION = bytes((frames.VERSION, 0, 0, 0))
 QUICK = ClusterConfig(heartbeat_interval_ms=20, peer_timeout_ms=300)
 
 
-def run(story: Callable[[World, Node], Awaitable[None]], config: ClusterConfig | None = None) -> None:
+def run(scenario: Callable[[World, Node], Awaitable[None]], config: ClusterConfig | None = None) -> None:
     async def in_world() -> None:
         world = World()
         try:
-            await story(world, await world.node("a", config=config))
+            await scenario(world, await world.node("a", config=config))
         finally:
             await world.close()
 
@@ -57,8 +57,8 @@ PACKETS = {
 
 
 @pytest.mark.parametrize("case", PACKETS)
-def test_what_is_not_a_greeting_ends_the_connection(case: str) -> None:
-    """At once: the port is looked at by scanners, browsers and misdirected clients."""
+def test_anything_but_a_valid_hello_closes_the_connection(case: str) -> None:
+    """It is closed at once, because scanners, browsers and misconfigured clients connect to the port."""
 
     async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
@@ -73,8 +73,8 @@ def test_what_is_not_a_greeting_ends_the_connection(case: str) -> None:
 
 @given(packets=st.lists(st.binary(min_size=1, max_size=80), min_size=1, max_size=5))
 @settings(max_examples=15)
-def test_no_bytes_harm_the_listener(packets: list[bytes]) -> None:
-    """Whatever a stranger sends, the next node is welcome."""
+def test_random_bytes_do_not_break_the_listener(packets: list[bytes]) -> None:
+    """Whatever a stranger sends, the next node can still connect."""
 
     async def scenario(world: World, a: Node) -> None:
         for packet in packets:
@@ -120,7 +120,7 @@ class Dialler:
 
 
 async def is_reset(stranger: Stranger) -> bool:
-    """Wait until nobody takes what is sent; an end in order says nothing of that."""
+    """Write until the connection is reset. An EOF alone does not show that the node has closed its socket."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             while True:
@@ -131,8 +131,8 @@ async def is_reset(stranger: Stranger) -> bool:
         return True
 
 
-def test_who_is_refused_and_stays_holds_no_more_connections_than_strangers_may() -> None:
-    """Nobody needs to know the secret for it: the oldest of them makes room."""
+def test_refused_connections_that_stay_open_count_towards_the_handshake_limit() -> None:
+    """Anyone can open them without the secret, so the oldest one is evicted."""
 
     async def scenario(world: World, a: Node) -> None:
         strangers: list[Stranger] = []
@@ -148,8 +148,8 @@ def test_who_is_refused_and_stays_holds_no_more_connections_than_strangers_may()
     run(scenario, ClusterConfig(peer_timeout_ms=3_600_000))
 
 
-def test_greeting_of_another_connection_opens_none() -> None:
-    """Whoever has recorded a handshake cannot play it again: every challenge is new."""
+def test_replayed_hello_is_refused() -> None:
+    """A recorded handshake is useless, because every challenge is new."""
 
     async def scenario(world: World, a: Node) -> None:
         first = await Stranger.connect(a.address)
@@ -177,8 +177,8 @@ def test_lane_that_does_not_exist_is_refused() -> None:
     run(scenario)
 
 
-def test_frames_behind_a_hello_without_an_answer_end_the_connection() -> None:
-    """Nothing is taken from who is not let in yet."""
+def test_frames_sent_before_the_welcome_close_the_connection() -> None:
+    """No frame is accepted from a peer that has not been admitted yet."""
 
     async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
@@ -204,7 +204,7 @@ def test_stranger_that_takes_too_long_is_closed(sends: bytes) -> None:
 
 
 def test_slow_bytes_do_not_extend_the_handshake() -> None:
-    """One byte now and then would keep a connection for ever."""
+    """Otherwise an occasional byte would keep a connection open forever."""
 
     async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
@@ -221,8 +221,9 @@ def test_slow_bytes_do_not_extend_the_handshake() -> None:
     run(scenario, QUICK)
 
 
-def test_flood_of_strangers_is_bounded_and_lets_nodes_in() -> None:
-    """The oldest makes room: a node's own handshake takes a round trip, a flood's connections wait."""
+def test_flood_of_strangers_is_bounded_and_nodes_still_connect() -> None:
+    """The oldest handshake is evicted: a real node needs only one round trip, while the flood's connections
+    idle."""
 
     async def scenario(world: World, a: Node) -> None:
         strangers = [await Stranger.connect(a.address) for _ in range(links.HANDSHAKES_MAX + 40)]
@@ -246,8 +247,8 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("case", BROKEN)
-def test_link_ends_at_the_first_byte_that_is_not_the_protocol(case: str) -> None:
-    """Behind it nothing can be trusted to be a frame; the frames before it were whole."""
+def test_link_closes_at_the_first_protocol_violation(case: str) -> None:
+    """Framing cannot be trusted after it. The frames before it are delivered."""
 
     async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
@@ -262,7 +263,7 @@ def test_link_ends_at_the_first_byte_that_is_not_the_protocol(case: str) -> None
     run(scenario)
 
 
-def test_memory_for_a_frame_is_taken_as_it_comes() -> None:
+def test_memory_for_a_frame_is_allocated_as_its_bytes_arrive() -> None:
     """A header that claims the longest payload costs twenty-five bytes."""
 
     async def scenario(world: World, a: Node) -> None:
@@ -276,8 +277,8 @@ def test_memory_for_a_frame_is_taken_as_it_comes() -> None:
     run(scenario)
 
 
-def test_peer_that_falls_silent_is_given_up() -> None:
-    """Its process is stopped, its sockets are open: heartbeats tell."""
+def test_silent_peer_is_disconnected() -> None:
+    """Its process is paused and its sockets stay open, so only heartbeats detect it."""
 
     async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
@@ -289,8 +290,8 @@ def test_peer_that_falls_silent_is_given_up() -> None:
     run(scenario, QUICK)
 
 
-def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
-    """Its queue here would stay full for ever, and it would look alive."""
+def test_peer_that_sends_but_does_not_read_is_disconnected() -> None:
+    """Its send queue here would stay full forever, while it would look alive."""
 
     async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
@@ -303,7 +304,7 @@ def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
         while not a.recorder.downs():
             peer.send(Kind.PING)
             await asyncio.sleep(0.02)
-        # Linux itself finds out too, in about the same time.
+        # Linux detects it too, in about the same time.
         assert a.recorder.downs()[0] in (
             "it has stopped reading from the connection",
             "[Errno 110] Connection timed out",
@@ -313,7 +314,7 @@ def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
     run(scenario, QUICK)
 
 
-def test_answers_nobody_reads_are_not_piled_up() -> None:
+def test_pongs_do_not_pile_up_for_a_peer_that_does_not_read() -> None:
     """A flood of PINGs behind a full queue gets no PONGs."""
 
     async def scenario(world: World, a: Node) -> None:
@@ -326,14 +327,14 @@ def test_answers_nobody_reads_are_not_piled_up() -> None:
         for _ in range(1000):
             peer.send(Kind.PING)
         await world.until(lambda: a.transport.statistics()[0].bytes_in >= before + 20_000)
-        # The node's own signs of life are in it.
+        # The margin is for the node's own heartbeats.
         assert a.transport.queued_bytes(NodeId("b"), DATA) < queued + 5000
         await peer.close()
 
     run(scenario)
 
 
-def test_pings_are_answered_and_answers_nobody_asked_for_ignored() -> None:
+def test_pings_are_answered_and_unsolicited_pongs_are_ignored() -> None:
     async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         measured = a.transport.statistics()[0].round_trip_ns
@@ -351,15 +352,15 @@ def test_pings_are_answered_and_answers_nobody_asked_for_ignored() -> None:
     run(scenario)
 
 
-def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
-    """Half-open connections take a quarter of an hour by default."""
+def test_link_sockets_set_tcp_user_timeout_and_nodelay() -> None:
+    """By default, the kernel takes 15 minutes to give up a half-open connection."""
 
     async def scenario(world: World, a: Node) -> None:
         b = await world.node("b")
         a.knows(b)
         await world.until(lambda: a.transport.is_up(b.name) and b.transport.is_up(a.name))
-        for one, other in ((a, b), (b, a)):
-            stream = one.transport._up[DATA][other.name].wire._transport.get_extra_info("socket")
+        for node, other in ((a, b), (b, a)):
+            stream = node.transport._up[DATA][other.name].wire._transport.get_extra_info("socket")
             assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 5000
             assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) == 1
 
@@ -376,10 +377,11 @@ def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
         (b"", "the other side"),
     ],
 )
-def test_dialling_node_says_what_it_found_instead_of_a_node(
+def test_dialling_node_logs_what_it_found_instead_of_a_node(
     packet: bytes, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An address of something else, or of a node of another version, is the operator's to correct."""
+    """The operator must correct an address that belongs to another service, or to a node of another
+    version."""
 
     async def scenario(world: World, a: Node) -> None:
         calls: list[asyncio.StreamWriter] = []
@@ -402,10 +404,8 @@ def test_dialling_node_says_what_it_found_instead_of_a_node(
 
 
 @pytest.mark.parametrize("encrypted", ["a", "b"])
-def test_nodes_of_which_one_speaks_tls_say_so_on_both_sides(
-    encrypted: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    """Whoever dials: the operator has forgotten one of them, and may look at either log."""
+def test_tls_mismatch_is_logged_on_both_sides(encrypted: str, caplog: pytest.LogCaptureFixture) -> None:
+    """This holds whichever side dials: the operator has missed one node, and may read either log."""
 
     async def scenario(world: World, a: Node) -> None:
         b = await world.node("b", config=QUICK)
@@ -419,8 +419,8 @@ def test_nodes_of_which_one_speaks_tls_say_so_on_both_sides(
     run(scenario, QUICK)
 
 
-def test_node_whose_certificate_is_not_of_our_ca_is_not_let_in(caplog: pytest.LogCaptureFixture) -> None:
-    """Although it knows the secret; both sides look."""
+def test_node_with_a_certificate_of_another_ca_is_refused(caplog: pytest.LogCaptureFixture) -> None:
+    """It is refused although it knows the secret. Both sides verify certificates."""
 
     async def scenario(world: World, a: Node) -> None:
         b = await world.node("b")
@@ -434,13 +434,13 @@ def test_node_whose_certificate_is_not_of_our_ca_is_not_let_in(caplog: pytest.Lo
 
 
 CHALLENGE_1 = bytes.fromhex("130000000101000000000000000000007612f23f91c410" + 16 * "aa")
-"""What a node of protocol version 1 says first, and the HELLO of such a node begins alike."""
+"""The first frame of a node of protocol version 1. The HELLO of such a node begins the same way."""
 
 
-def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
+def test_node_of_another_protocol_version_is_refused_with_advice_in_the_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Whichever side has dialled: an upgrade node by node would else look like a network that is broken."""
+    """This holds whichever side dials. Otherwise a rolling upgrade would look like a broken network."""
 
     async def scenario(world: World, a: Node) -> None:
         old = await Stranger.connect(a.address)
@@ -461,14 +461,14 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
         assert a.recorder.events == []
 
     run(scenario)
-    told = "speaks version 1 of the internode protocol, but this node speaks version 3: stop all nodes"
-    lines = [record.getMessage() for record in caplog.records if told in record.getMessage()]
+    advice = "speaks version 1 of the internode protocol, but this node speaks version 3: stop all nodes"
+    lines = [record.getMessage() for record in caplog.records if advice in record.getMessage()]
     assert any(line.startswith("node b at") for line in lines), lines
     assert sum("protocol error" in line for line in lines) >= 2, lines
     assert all(line.endswith("no data is lost") for line in lines)
 
 
-def test_host_name_that_is_none_is_an_attempt_that_failed(caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_host_name_counts_as_a_failed_attempt(caplog: pytest.LogCaptureFixture) -> None:
     """Addresses come from other nodes' records."""
 
     async def scenario(world: World, a: Node) -> None:

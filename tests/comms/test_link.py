@@ -1,4 +1,4 @@
-"""One link: signs of life, silence and rest, in virtual time."""
+"""A single link in virtual time: heartbeats, timeouts and idle periods."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from tests.network import pass_ms
 HEARTBEAT_MS = ClusterConfig().heartbeat_interval_ms
 
 
-def test_silent_link_is_given_up_after_the_timeout_and_not_before() -> None:
-    """A network that drops packets tells nobody: this is what failure detection rests on."""
+def test_silent_link_is_closed_after_the_timeout_and_not_before() -> None:
+    """A network that drops packets reports no error, so failure detection relies on this timeout."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -39,8 +39,8 @@ def test_silent_link_is_given_up_after_the_timeout_and_not_before() -> None:
     run(scenario)
 
 
-def test_link_that_is_heard_of_in_time_goes_on() -> None:
-    """A short disturbance costs nobody a request."""
+def test_link_survives_an_outage_shorter_than_the_timeout() -> None:
+    """No request is lost."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -71,12 +71,12 @@ def test_one_way_silence_ends_the_link_on_both_sides() -> None:
     run(scenario)
 
 
-def test_peer_that_takes_nothing_is_given_up() -> None:
-    """It may go on sending signs of life: what counts is whether it can be reached."""
+def test_peer_that_stops_reading_is_disconnected() -> None:
+    """It may keep sending heartbeats. What counts is whether it can be reached."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
-        # Seen from a: b's bytes come, its own do not leave.
+        # Node a receives b's bytes, but cannot send its own.
         world.network.cut_one_way(a.name, b.name)
         b.transport._timeout_ns = 10**15
         a.send(b, bytes(2 * WINDOW_BYTES))
@@ -86,29 +86,29 @@ def test_peer_that_takes_nothing_is_given_up() -> None:
     run(scenario)
 
 
-def test_one_sign_of_life_a_heartbeat_is_asked_for_and_answered() -> None:
-    """The answer is the other side's sign of life: two frames keep an idle link, not four."""
+def test_idle_link_exchanges_one_ping_and_pong_per_heartbeat() -> None:
+    """The PONG is the other side's heartbeat, so an idle link needs two frames per interval, not four."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         await pass_ms(2 * TIMEOUT_MS)
         before = [node.transport.statistics()[DATA].frames_out for node in (a, b)]
-        # The two never tick at the same moment, where both would ask.
+        # The two nodes never tick at the same moment, when both would send a PING.
         for node in (a, b):
             node.transport._timer.cancel()
         for _ in range(20 * HEARTBEAT_MS // TICK_MS):
             for node in (a, b):
                 await pass_ms(TICK_MS / 2)
                 node.transport.tick()
-        for node, was in zip((a, b), before, strict=True):
-            sent = node.transport.statistics()[DATA].frames_out - was
+        for node, sent_before in zip((a, b), before, strict=True):
+            sent = node.transport.statistics()[DATA].frames_out - sent_before
             assert 15 <= sent <= 21
 
     run(scenario)
 
 
-def test_frames_are_signs_of_life_themselves() -> None:
-    """A busy link carries a PING now and then, so that its round trip stays known, and no more of them."""
+def test_data_frames_count_as_heartbeats() -> None:
+    """A busy link carries only an occasional PING, to keep its RTT known."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -118,14 +118,15 @@ def test_frames_are_signs_of_life_themselves() -> None:
             a.send(b, b"text")
             b.send(a, b"text")
             await pass_ms(TICK_MS)
-        signs = a.transport.statistics()[DATA].frames_out - before - texts
-        assert 2 * (20 // HEARTBEATS_PER_PING) <= signs <= 2 * (20 // HEARTBEATS_PER_PING + 2)
+        heartbeats = a.transport.statistics()[DATA].frames_out - before - texts
+        assert 2 * (20 // HEARTBEATS_PER_PING) <= heartbeats <= 2 * (20 // HEARTBEATS_PER_PING + 2)
 
     run(scenario)
 
 
 def test_one_sided_stream_keeps_its_link() -> None:
-    """The side that only receives asks for no answer and gets none; it is heard all the same."""
+    """The receiving side has no data to send and gets no replies, but the sender still hears its
+    heartbeats."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -143,7 +144,7 @@ def bulk_frames(*nodes: Node) -> list[int]:
     return [node.transport.statistics()[BULK].frames_out for node in nodes]
 
 
-def test_bulk_link_that_nobody_uses_is_quiet_and_stays() -> None:
+def test_unused_bulk_link_sends_nothing_and_stays_open() -> None:
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         before = bulk_frames(a, b)
@@ -160,8 +161,9 @@ def test_bulk_link_that_nobody_uses_is_quiet_and_stays() -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_use_of_a_resting_link_shows_whether_it_works(answers: bool) -> None:
-    """Silence counts from the first frame: neither is the rest held against it, nor is it found out late."""
+def test_first_use_of_an_idle_link_detects_whether_it_works(answers: bool) -> None:
+    """The timeout starts at the first frame, so the idle time does not count, and a failure is not detected
+    late."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
@@ -176,8 +178,8 @@ def test_use_of_a_resting_link_shows_whether_it_works(answers: bool) -> None:
     run(scenario)
 
 
-def test_rest_is_not_held_against_a_queue_that_waits() -> None:
-    """What cannot be sent at once after a rest has as long as anything else."""
+def test_idle_time_does_not_count_against_a_blocked_send_queue() -> None:
+    """Data that cannot be sent at once after an idle period gets the full timeout."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
@@ -193,12 +195,12 @@ def test_rest_is_not_held_against_a_queue_that_waits() -> None:
     run(scenario)
 
 
-def test_own_pause_is_not_the_others_silence() -> None:
-    """After a stopped process or a long write, all links would look silent at once, and all be closed."""
+def test_own_pause_does_not_count_as_peer_silence() -> None:
+    """After a process pause or a long write, all links would look silent at once and be closed."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
-        # Twice, as what came since the last tick would count as heard now.
+        # Twice, because input since the last tick would count as received now.
         for node in (a, b, a, b):
             node.transport.tick()
         world.network.loop.now_s += 120
@@ -210,9 +212,12 @@ def test_own_pause_is_not_the_others_silence() -> None:
     run(scenario)
 
 
-def test_a_pause_does_not_excuse_what_begins_after_it() -> None:
-    """Found by the simulator (deletes/1000058, M2): a link that came up as the process went on, before its
-    first tick, had the whole pause credited, and its silence was noticed so much later."""
+def test_a_pause_does_not_extend_the_timeout_of_a_later_silence() -> None:
+    """Found by the simulator (deletes/1000058, M2).
+
+    A link that came up as the process resumed, before its first tick, was credited with the whole pause, so
+    its silence was detected that much later.
+    """
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
