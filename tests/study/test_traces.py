@@ -1,4 +1,4 @@
-"""Traces as people have them: the public formats, and what editors and packers make of them."""
+"""Reading request traces: the public formats, and the variants that editors and compressors produce."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_forms_of_one_trace(read, form: str) -> None:
+def test_all_formats_of_a_trace_parse_alike(read, form: str) -> None:
     assert read(FORMS[form])._replace(notes=()) == Trace(LINES, is_cut=False, is_coarse=True)
 
 
@@ -80,7 +80,7 @@ def test_forms_of_one_trace(read, form: str) -> None:
         ("time", "2027-01-15 08:00:00", 1_800_000_000),
     ],
 )
-def test_forms_of_a_time(read, column: str, cell: str, time_s: float) -> None:
+def test_timestamp_formats(read, column: str, cell: str, time_s: float) -> None:
     (line,) = read(f"{column};key;op\n{cell};k;get\n".encode()).lines
     assert line.time_s == pytest.approx(time_s, abs=1e-6, rel=0)
 
@@ -89,7 +89,7 @@ def test_forms_of_a_time(read, column: str, cell: str, time_s: float) -> None:
     ("cell", "size"),
     [("10.0", 10), ("10,0", 10), ("1,200", 1200), ("1.200", 1200), ("1 000", 1000), ("NA", 100)],
 )
-def test_forms_of_a_size(read, cell: str, size: int) -> None:
+def test_size_formats(read, cell: str, size: int) -> None:
     assert read(f"time;key;op;size\n0;k;get;{cell}\n".encode()).lines[0].value_bytes == size
 
 
@@ -101,7 +101,7 @@ def test_a_key_may_begin_like_a_comment(read) -> None:
     )
 
 
-def test_skipped_lines_and_assumed_units_are_told(read) -> None:
+def test_skipped_lines_and_assumed_units_are_reported(read) -> None:
     header = b"time,key,op,op_count\n"
     data = (
         b"Monday\nParis\n"
@@ -125,7 +125,7 @@ def test_a_recorded_trace_keeps_its_sites_without_the_header(read) -> None:
     assert read(b"0,k,1,5,n1:7,set,60,paris\n").lines == [TraceLine(0, "k", 1, 5, "n1:7", "set", "paris")]
 
 
-def test_a_further_column_with_a_similar_name_is_skipped(read) -> None:
+def test_an_extra_column_with_a_similar_name_is_skipped(read) -> None:
     assert read(b"time_ms,cmd,time,key,op\n7,EXISTS,2,k,get\n").lines == [
         TraceLine(2, "k", 1, 100, "", "get", "")
     ]
@@ -140,7 +140,7 @@ def test_keys_may_have_commas_and_any_bytes(read) -> None:
     assert [line.key for line in read(b"0,a,b,3,1,1,get,0\n0,\xff,1,1,1,get,0\n").lines] == ["a,b", "\\xff"]
 
 
-def test_a_line_of_meta_stands_for_several_requests(read) -> None:
+def test_op_count_of_a_meta_trace_expands_to_several_requests(read) -> None:
     data = b"op_time,key,key_size,op,op_count,size,cache_hits,ttl\n"
     data += b"5,k,40,GET_LEASE,2,9,1,0\n6,k,40,SET,1,8,0,7\n"
     assert read(data).lines == [TraceLine(5, "k", 40, 9, "", "get", "")] * 2 + [
@@ -154,7 +154,7 @@ def test_three_columns_are_enough(read) -> None:
     )
 
 
-def test_only_the_beginning_is_read_and_the_rest_of_its_last_second_is_counted(read) -> None:
+def test_truncated_trace_reports_the_share_of_its_last_second_that_was_read(read) -> None:
     found = read(b"0,k,1,1,1,get,0\n" + b"1,k,1,1,1,get,0\n" * 8 + b"2,k,1,1,1,get,0\nnonsense\n", count=3)
     assert (len(found.lines), found.is_cut, found.last_share) == (3, True, 0.25)
 
@@ -202,7 +202,7 @@ def test_a_sample_has_all_requests_of_some_keys(read) -> None:
     ],
     ids=lambda given: given if isinstance(given, str) else "",
 )
-def test_a_refusal_names_the_file_and_the_fault(read, data: bytes, text: str) -> None:
+def test_parse_error_names_the_file_and_the_cause(read, data: bytes, text: str) -> None:
     with pytest.raises(InvalidRequest, match=r"my\.csv") as refused:
         read(data)
     assert text in str(refused.value)
@@ -214,7 +214,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("title", "size"), [("value_len", 7), ("payload", 100)])
-def test_a_column_of_sizes_is_read_or_named(tmp_path, title, size):
+def test_size_column_is_read_or_reported_in_the_notes(tmp_path, title, size):
     (path := tmp_path / "trace.csv").write_text(f"timestamp_ms,key,op,{title}\n1,k,set,7\n")
     trace = read_trace(str(path), 9)
     assert (trace.lines[0].value_bytes, title in "".join(trace.notes)) == (size, size == 100)

@@ -1,4 +1,4 @@
-"""``versions``: writers that meet leave versions."""
+"""The ``versions`` study: concurrent writers create siblings."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from sadik.study import Options, versions
 
 
 @pytest.mark.torture
-def test_writers_that_meet_leave_versions_and_a_split_leaves_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_writers_create_siblings_and_a_network_partition_creates_more(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(versions, "CARTS", (20, 200))
     monkeypatch.setattr(versions, "SIMULATED_MAX", 400)
     monkeypatch.setattr(versions, "PER_S", 20)
@@ -22,7 +24,7 @@ def test_writers_that_meet_leave_versions_and_a_split_leaves_more(monkeypatch: p
     assert table.select(failures="none").column("nothing") == [0, 0]
 
 
-def test_the_model_of_a_quiet_cart_has_the_closed_form() -> None:
-    """A read sees two versions if the last read came while the client before was thinking."""
-    thinks_s = (versions.PERSON_S + versions.PROGRAM_S) / 2
-    assert versions.model(1, 0.02, 200_000) == pytest.approx(0.02 * thinks_s, rel=0.07)
+def test_the_model_of_a_rarely_used_cart_matches_the_closed_form() -> None:
+    """A read sees two versions if the latest client read during the think time of the previous client."""
+    think_time_s = (versions.PERSON_S + versions.PROGRAM_S) / 2
+    assert versions.model(1, 0.02, 200_000) == pytest.approx(0.02 * think_time_s, rel=0.07)

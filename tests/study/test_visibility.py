@@ -1,4 +1,4 @@
-"""``visibility``: a cluster is as stale as the model says."""
+"""The ``visibility`` study: a cluster is as stale as the model predicts."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sadik.study import Options, visibility
 
 
 def test_a_cluster_is_as_stale_as_the_model_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Within what so few writes can tell."""
+    """The tolerance is wide because the sample has few writes."""
     monkeypatch.setattr(visibility, "CLUSTERS", ((5.0, 0.0),))
     monkeypatch.setattr(visibility, "QUORUMS", ((1, 1), (2, 1)))
     table = visibility.run(Options(effort=0.07, repetitions=2))

@@ -1,4 +1,4 @@
-"""``vnodes``: its figures beside closed forms, and its times beside simulated clusters."""
+"""The ``vnodes`` study: its statistics compared with closed forms, and its times with simulations."""
 
 from __future__ import annotations
 
@@ -19,24 +19,26 @@ from tests.installed import installed
 NODES = [LayoutNode(f"n{number:02}") for number in range(12)]
 
 
-def test_one_token_a_node_shares_keys_with_four_neighbours():
+def test_with_one_token_per_node_a_node_shares_keys_with_four_neighbours():
     """A ring of 12 tokens has 12 replica sets. Two nodes on each side share keys with a node."""
     layout = first_layout(NODES, partitions=16384, replicas=3, placement=Placement("tokens", 1))
-    figures = vnodes.statistics_of(layout, "n05", LayoutNode("new"))
-    assert figures.loss_chance == pytest.approx(12 / comb(12, 3))
-    assert figures.loss_size == pytest.approx(1 / 12)
+    statistics = vnodes.statistics_of(layout, "n05", LayoutNode("new"))
+    assert statistics.loss_chance == pytest.approx(12 / comb(12, 3))
+    assert statistics.loss_size == pytest.approx(1 / 12)
     # The third node clockwise shares no keys with the dead one, but takes over its last range.
-    assert figures.repair_nodes == 5
-    assert figures.join_sources == 5
+    assert statistics.repair_nodes == 5
+    assert statistics.join_sources == 5
 
 
 def test_default_spreads_a_repair_over_all_nodes():
     """Each of eleven nodes sends an eleventh of the dead node's data, and receives as much."""
-    figures = vnodes.statistics_of(first_layout(NODES, partitions=1024, replicas=3), "n05", LayoutNode("new"))
-    assert (figures.fullest, figures.repair_nodes, figures.join_sources) == (1, 11, 12)
-    assert figures.repair_minutes == pytest.approx(2 / 11 * vnodes.NODE_MINUTES, rel=0.2)
-    assert figures.refill_minutes == pytest.approx(vnodes.NODE_MINUTES)
-    assert figures.join_moved == pytest.approx(1, abs=0.01)
+    statistics = vnodes.statistics_of(
+        first_layout(NODES, partitions=1024, replicas=3), "n05", LayoutNode("new")
+    )
+    assert (statistics.fullest, statistics.repair_nodes, statistics.join_sources) == (1, 11, 12)
+    assert statistics.repair_minutes == pytest.approx(2 / 11 * vnodes.NODE_MINUTES, rel=0.2)
+    assert statistics.refill_minutes == pytest.approx(vnodes.NODE_MINUTES)
+    assert statistics.join_moved == pytest.approx(1, abs=0.01)
 
 
 @pytest.mark.deep
@@ -52,30 +54,30 @@ def test_simulated_repair_takes_the_calculated_time(placement, monkeypatch):
         layout = first.node.members.state.layout
         dead.kill()
         await bed.sleep(40)
-        for one in bed.cluster.up():
-            one.node.rebalancing_throttle.limit(bytes_per_s)
+        for node in bed.cluster.up():
+            node.node.rebalancing_throttle.limit(bytes_per_s)
 
         async def remove(node):
             plan = await node.administration.stage({"action": "leave", "node": dead.name})
             await node.administration.commit(plan["version"], force=False)
 
         await bed.cluster.act(first, remove)
-        began_s = bed.now_s
+        start_s = bed.now_s
         await bed.cluster.wait_until(lambda: first.node.members.state.layout.is_settled, "the repair", 600)
         sent, received = vnodes.copies_of(layout, LayoutChange("leave", dead.name), dead.name)
-        return bed.now_s - began_s, max((sent + received).values())
+        return bed.now_s - start_s, max((sent + received).values())
 
     shape = steady(nodes=8, sync="interval", placement=placement.name, vnodes=placement.vnodes)
-    took_s, busiest = measure(scenario, shape)
-    assert took_s == pytest.approx(busiest * keys / partitions * value_bytes / bytes_per_s, rel=0.25)
+    elapsed_s, busiest = measure(scenario, shape)
+    assert elapsed_s == pytest.approx(busiest * keys / partitions * value_bytes / bytes_per_s, rel=0.25)
 
 
-def test_other_clusters_have_a_panel_each():
+def test_each_cluster_shape_gets_a_panel():
     table = vnodes.run(Options(effort=0.01, repetitions=1, vary=["nodes=6", "partitions=16,32", "sites=3"]))
     assert len(table.rows) == 2 * len(vnodes.PLACEMENTS)
     titles = set(table.parts["curves"].column("cluster"))
     assert titles == {"6 nodes, 16 partitions", "6 nodes, 32 partitions"}
-    # A replica set has one of two nodes at each site.
+    # A replica set contains one of the two nodes of each site.
     assert max(table.column("loss_chance")) <= 2**3 / comb(6, 3)
 
 
@@ -91,7 +93,7 @@ def test_other_clusters_have_a_panel_each():
         (["nodes=4", "sites=5"], "5 sites need at least as many nodes"),
     ],
 )
-def test_wrong_clusters_are_refused(vary, complaint):
+def test_invalid_cluster_settings_are_refused(vary, complaint):
     with pytest.raises(InvalidRequest, match=complaint):
         vnodes.run(Options(vary=vary))
 

@@ -16,18 +16,18 @@ from tests.system.cluster_harness import ClusterNode
 
 def content(directory: Path) -> dict[bytes, bytes]:
     """Every version set of a backup, by its name."""
-    found: dict[bytes, bytes] = {}
+    version_sets: dict[bytes, bytes] = {}
     with ExitStack() as stack:
-        places = copies_in(SystemFiles(), str(directory))
-        engines = [stack.enter_context(opened(f"{place}/log")) for place in places]
+        copy_paths = copies_in(SystemFiles(), str(directory))
+        engines = [stack.enter_context(opened(f"{copy_path}/log")) for copy_path in copy_paths]
         for _, packet in Merged(engines).packets():
             batch, _, _, _ = packets.decode_sets([packet])
-            found |= {batch.name(index): batch.payload(index) for index in range(batch.count)}
-    return found
+            version_sets |= {batch.name(index): batch.payload(index) for index in range(batch.count)}
+    return version_sets
 
 
 class Writer(threading.Thread):
-    """Writes one key after the other, and notes what was acknowledged."""
+    """Writes consecutive keys, and counts the acknowledged writes."""
 
     def __init__(self, node: ClusterNode) -> None:
         super().__init__(daemon=True)

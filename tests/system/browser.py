@@ -1,10 +1,10 @@
-"""A headless Chromium, driven over the DevTools protocol: open a page, look at it, type and press keys.
+"""A headless Chromium, driven over the DevTools protocol: open a page, inspect it, type and press keys.
 
-with Browser(tmp_path) as browser:
-    browser.open("http://127.0.0.1:7380/")
-    browser.wait("document.querySelector('.verdict')")
+    with Browser(tmp_path) as browser:
+        browser.open("http://127.0.0.1:7380/")
+        browser.wait("document.querySelector('.verdict')")
 
-What a page logs as an error, throws, or is refused by its policy is kept in ``complaints``.
+A page's logged errors, uncaught exceptions and policy violations are collected in ``complaints``.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Browser:
         options = [
             *("--headless=new", "--remote-debugging-port=0", f"--user-data-dir={self._directory}"),
             *("--no-first-run", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars"),
-            # Nothing but the pages of the test: no look for updates, no reports.
+            # Load only the test's pages: no update checks, no telemetry.
             *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
             *(["--no-sandbox"] if os.geteuid() == 0 else []),
         ]
@@ -102,34 +102,34 @@ class Browser:
                 self._note(message)
 
     def _note(self, message: dict[str, Any]) -> None:
-        said = message.get("params", {})
+        parameters = message.get("params", {})
         match message.get("method"):
             case "Runtime.exceptionThrown":
-                details = said["exceptionDetails"]
+                details = parameters["exceptionDetails"]
                 self.complaints.append(details.get("exception", {}).get("description") or details["text"])
-            case "Log.entryAdded" if said["entry"]["level"] == "error":
-                self.complaints.append(f"{said['entry']['text']} {said['entry'].get('url', '')}")
-            case "Runtime.consoleAPICalled" if said["type"] in ("error", "assert"):
-                self.complaints.append(str([arg.get("value") for arg in said["args"]]))
+            case "Log.entryAdded" if parameters["entry"]["level"] == "error":
+                self.complaints.append(f"{parameters['entry']['text']} {parameters['entry'].get('url', '')}")
+            case "Runtime.consoleAPICalled" if parameters["type"] in ("error", "assert"):
+                self.complaints.append(str([arg.get("value") for arg in parameters["args"]]))
 
     def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """A command of the protocol, and its answer."""
+        """Send a DevTools command, and return its result."""
         return self._runner.run(self._call(method, parameters))
 
-    # Looking.
+    # Inspecting the page.
 
     def open(self, address: str) -> None:
         self.call("Page.navigate", url=address)
 
     def run(self, script: str) -> Any:
-        """The value of an expression of JavaScript, which may be a promise."""
+        """Evaluate a JavaScript expression, which may be a promise."""
         answer = self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         details = answer.get("exceptionDetails")
         assert details is None, f"{script}: {details}"
         return answer["result"].get("value")
 
     def wait(self, condition: str) -> Any:
-        """Look until an expression is true; returns its value."""
+        """Poll until an expression is truthy, and return its value."""
         deadline = time.monotonic() + WAIT_S
         while not (found := self.run(condition)):
             assert time.monotonic() < deadline, f"{condition}; the page says: {self.text()}"
@@ -151,22 +151,22 @@ class Browser:
         )
 
     def prefer(self, scheme: str) -> None:
-        """``dark`` or ``light``."""
+        """Emulate the preferred colour scheme, ``dark`` or ``light``."""
         self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
     def screenshot(self, path: Path) -> None:
-        """The whole page."""
+        """Save a screenshot of the whole page."""
         answer = self.call("Page.captureScreenshot", captureBeyondViewport=True)
         path.write_bytes(base64.b64decode(answer["data"]))
 
-    # Doing.
+    # Input.
 
     def type(self, text: str) -> None:
         """Paste text into the element that has the focus."""
         self.call("Input.insertText", text=text)
 
     def press(self, key: str, code: int) -> None:
-        """A key by its name and its number, like ``Tab`` and 9."""
+        """Press a key, given by its name and key code, such as ``Tab`` and 9."""
         typed = {"text": "\r"} if key == "Enter" else {"text": " "} if key == " " else {}
         for kind in ("keyDown", "keyUp"):
             self.call(

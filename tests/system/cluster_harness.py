@@ -1,14 +1,14 @@
-"""A cluster of real node processes for tests: form it, break it, look at it.
+"""A cluster of real node processes for tests: form it, inject faults, inspect it.
 
-with Cluster.form(tmp_path, 3) as cluster:
-    cluster[0].command(b"SET", b"key", b"value")
-    cluster[2].kill()
-    ...
-    cluster[2].start()
-    wait_until(lambda: cluster.difference([b"key"]) == "", 10, "the replicas are equal")
+    with Cluster.form(tmp_path, 3) as cluster:
+        cluster[0].command(b"SET", b"key", b"value")
+        cluster[2].kill()
+        ...
+        cluster[2].start()
+        wait_until(lambda: cluster.difference([b"key"]) == "", 10, "the replicas are equal")
 
-A node of a cluster keeps its ports over restarts, so the others find it again. ``lone_node`` starts a single
-node with default options. Logs go to files, because a full pipe would block a node.
+A node of a cluster keeps its ports across restarts, so the others find it again. ``lone_node`` starts a
+single node with default options. Logs go to files, because a full pipe would block a node.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from sadik.settings import Address
 
 READY_TIMEOUT_S = 30.0
 START_TIMEOUT_S = 120.0
-"""A start is a second of work, of which a machine that does much else may make a minute."""
+"""Startup takes about a second of CPU time, which can become a minute on a heavily loaded machine."""
 FORM_TIMEOUT_S = 30.0
 HTTP_TIMEOUT_S = 60.0
 UNPRIVILEGED = () if os.geteuid() else ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
@@ -53,12 +53,12 @@ Found = TypeVar("Found")
 def wait_until(
     condition: Callable[[], Found], timeout_s: float, what: str, *, every_s: float = 0.05
 ) -> Found:
-    """Poll until ``condition`` gives something true, which is returned.
+    """Poll until ``condition`` returns a truthy value, and return that value.
 
-    What it raises as AssertionError, HttpProblem or OSError counts as not yet.
+    An AssertionError, HttpProblem or OSError from ``condition`` counts as not yet true.
 
     Raises:
-        AssertionError: Not within ``timeout_s``; names ``what`` and the last look.
+        AssertionError: After ``timeout_s``; the message has ``what`` and the last result.
     """
     deadline = time.monotonic() + timeout_s
     while True:
@@ -75,10 +75,10 @@ def wait_until(
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody has now.
+    """Ports that are currently unused.
 
-    They are not the system's to hand out for port 0, and each process of a test run looks in a range of its
-    own, so that they stay free while a node is down.
+    They are outside the ephemeral range, and each process of a test run searches its own range, so they stay
+    free while a node is down.
     """
     first = 10_000 + os.getpid() % 100 * 200
     found: list[int] = []
@@ -98,7 +98,7 @@ def free_ports(count: int) -> list[int]:
 
 
 _taken: set[int] = set()
-"""Ports of clusters of this process: a node that is down keeps its own."""
+"""Ports reserved by this process's clusters. A node that is down keeps its ports."""
 
 
 def encode(*arguments: bytes) -> bytes:
@@ -109,9 +109,7 @@ def encode(*arguments: bytes) -> bytes:
 
 
 def read_reply(stream: object) -> bytes:
-    """One simple, error, integer or bulk reply, raw, without its last line end; b"" at the end of the
-    stream.
-    """
+    """Read one raw simple, error, integer or bulk reply, without the final CRLF. Returns b"" at EOF."""
     line: bytes = stream.readline()  # type: ignore[attr-defined]
     if line[:1] == b"$" and line[:2] != b"$-":
         length = int(line[1:])
@@ -121,7 +119,7 @@ def read_reply(stream: object) -> bytes:
 
 
 class HttpProblem(Exception):
-    """An answer of 400 or more."""
+    """An HTTP response with a status of 400 or more."""
 
     def __init__(self, status: int, document: dict[str, Any]) -> None:
         super().__init__(f"{status}: {document}")
@@ -136,10 +134,10 @@ class ClusterNode:
     Attributes:
         name: The node's id. A node without one gets no identity options, and new ports at each start.
         host: Address on which the node listens.
-        wrapper: A command that runs the node's command, such as one of another network namespace.
-        module: The program that it runs.
-        tree: Root of the sources that it runs; None for those of the tests.
-        secret: That it is asked with by HTTP.
+        wrapper: A command that runs the node's command, for example in another network namespace.
+        module: The Python module to run.
+        tree: Root of the source tree to run; None for the tree under test.
+        secret: The bearer token for HTTP requests to the node.
         seeds: Peers' addresses.
     """
 
@@ -159,12 +157,12 @@ class ClusterNode:
     process: subprocess.Popen[bytes] | None = None
     life_start: int = 0
     """The offset in the log at which the latest start begins."""
-    _listens_as: subprocess.Popen[bytes] | None = None
+    _ready_process: subprocess.Popen[bytes] | None = None
     """The process whose ready line has been seen."""
 
     @property
     def log(self) -> Path:
-        """The file with the node's standard error, over all its starts."""
+        """The file with the node's standard error, across all its restarts."""
         return self.directory.with_name(f"{self.name or self.directory.name}.log")
 
     @property
@@ -183,7 +181,7 @@ class ClusterNode:
         return [*given, "--zone", self.zone, *self.options]
 
     def start(self, *, wait: bool = True) -> ClusterNode:
-        """Start the process, again too; returns once its ready line is there unless ``wait`` is False."""
+        """Start or restart the process. Waits for its ready line unless ``wait`` is False."""
         assert not self.running, f"{self.name} runs already"
         command = [*self.wrapper, sys.executable, "-m", self.module, *self.arguments()]
         if self.process is None and self.tree is None:
@@ -226,11 +224,11 @@ class ClusterNode:
 
     @property
     def serves(self) -> bool:
-        """Whether it runs and has said that it listens."""
-        if self._listens_as != self.process:
+        """Whether the process is running and has logged its ready line."""
+        if self._ready_process != self.process:
             if not self.log_since_ready():
                 return False
-            self._listens_as = self.process
+            self._ready_process = self.process
         return self.running
 
     @property
@@ -243,19 +241,19 @@ class ClusterNode:
         return self.process.pid
 
     def kill(self) -> None:
-        """kill -9: nothing of the program runs any more."""
+        """Send SIGKILL, and wait until the process has exited."""
         assert self.process is not None
         self.process.kill()
         self.process.wait(30)
 
     def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Send SIGTERM, and return the exit code."""
         assert self.process is not None
         self.process.terminate()
         return self.process.wait(30)
 
     def pause(self) -> None:
-        """SIGSTOP: its connections stay open and nothing answers."""
+        """Send SIGSTOP. The node's connections stay open, but it does not respond."""
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -284,7 +282,7 @@ class ClusterNode:
         return client
 
     def command(self, *arguments: bytes) -> bytes:
-        """One command on a connection of its own; its reply as ``read_reply`` gives it."""
+        """Send one command on a new connection. Returns the reply in the form of ``read_reply``."""
         with self.connect() as client, client.makefile("rb") as stream:
             client.sendall(encode(*arguments))
             return read_reply(stream)
@@ -321,7 +319,7 @@ class ClusterNode:
             return response.status, fields, response.read()
 
     def document(self, method: str, path: str, document: object = None) -> dict[str, Any]:
-        """A JSON document, asked for with another one. Raises HttpProblem."""
+        """Send a request with an optional JSON body, and return the JSON response. Raises HttpProblem."""
         body = None if document is None else json.dumps(document).encode()
         headers = {} if body is None else {"Content-Type": "application/json"}
         status, _, content = self.request(method, path, body=body, headers=headers)
@@ -331,11 +329,11 @@ class ClusterNode:
         return found
 
     def ready(self) -> bool:
-        """Default quorums can be met, as it sees it."""
+        """Whether the node considers the default quorums reachable."""
         return self.running and self.request("GET", "/ready")[0] == 200
 
     def members(self) -> dict[str, str]:
-        """State of each member, as it sees it."""
+        """The state of each member, as this node sees it."""
         found = self.document("GET", "/v1/members")["members"]
         return {member["node"]: member["state"] for member in found}
 
@@ -343,7 +341,7 @@ class ClusterNode:
         return self.document("GET", "/v1/layout")
 
     def hints(self) -> int:
-        """Hints that it keeps now."""
+        """The number of hints that the node currently stores."""
         return sum(owner["hints"] for owner in self.document("GET", "/v1/hints")["owners"])
 
     def wait_hints(self, timeout_ms: int) -> dict[str, Any]:
@@ -351,7 +349,8 @@ class ClusterNode:
         return self.document("POST", "/v1/hints/wait", {"timeout_ms": timeout_ms})
 
     def repair(self, partition: int | None = None, *, timeout_s: float = 60.0) -> dict[str, Any]:
-        """Compare with the other replicas now; the status at the end. No key repaired: they were equal."""
+        """Run anti-entropy now, and return its final status. If no key was repaired, the replicas were
+        equal."""
         self.document("POST", "/v1/repair", {"partition": partition})
 
         def finished() -> dict[str, Any] | None:
@@ -386,7 +385,7 @@ class ClusterNode:
         }
 
     def metric(self, name: str, **labels: str) -> float:
-        """Sum of the samples of that name that have at least these labels; 0.0 where there is none."""
+        """Sum of the samples with this name and at least these labels; 0.0 if there are none."""
         return sum(
             value
             for (sample, found), value in self.metrics().items()
@@ -394,7 +393,7 @@ class ClusterNode:
         )
 
     def resident_bytes(self, field: str = "VmRSS") -> int:
-        """Memory of the process, by its name in Linux."""
+        """A memory statistic of the process; ``field`` is its name in /proc/PID/status."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
             if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024
@@ -423,13 +422,13 @@ def get(node: ClusterNode, path: str) -> str:
 
 
 class Cluster:
-    """Some nodes; killed at the end of the ``with``, whatever they are doing.
+    """A group of nodes, which are all killed when the ``with`` block exits.
 
     Args:
-        directory: Data and logs.
-        count: Nodes, called n1, n2, ...
-        zones: Of each node; those behind the last have it again from the first on.
-        options: Further options of every node.
+        directory: Holds the data and the logs.
+        count: The number of nodes, called n1, n2, ...
+        zones: Assigned to the nodes round-robin.
+        options: Additional options for every node.
     """
 
     def __init__(
@@ -457,7 +456,7 @@ class Cluster:
         zones: Sequence[str] = ("default",),
         options: Sequence[str] = (),
     ) -> Cluster:
-        """Started, joined, committed and ready."""
+        """Start a cluster, join its nodes, commit the layout, and wait until it is ready."""
         cluster = cls(directory, count, zones=zones, options=options)
         try:
             cluster.start()
@@ -475,7 +474,7 @@ class Cluster:
     ) -> None:
         if error is not None:
             for node in self.nodes:
-                # pytest shows it below the failure: what a node wrote is half of the story.
+                # pytest shows this output below the failure, where the node logs help to diagnose it.
                 print(f"--- {node.name}\n{node.log_tail() if node.log.exists() else ''}")
         self.close()
 
@@ -489,10 +488,10 @@ class Cluster:
         return next(node for node in self.nodes if node.name == name)
 
     def add(self) -> ClusterNode:
-        """One more node, not started."""
+        """Add a node without starting it."""
         number = len(self.nodes)
         resp, web, peer = free_ports(3)
-        # The first node founds the cluster. Were it wiped, it would have to find the others: ``seed_from``.
+        # The first node bootstraps the cluster. If it is wiped, it needs seeds: see ``seed_from``.
         seeds = [self.nodes[0].peer_address] if self.nodes else []
         name = f"n{number + 1}"
         node = ClusterNode(
@@ -509,25 +508,25 @@ class Cluster:
         return node
 
     def seed_from(self, node: ClusterNode, *others: ClusterNode) -> None:
-        """Let ``node`` join by ``others`` at its next start; a founder that was wiped needs it."""
+        """Make ``others`` the seeds for the next start of ``node``. A wiped first node needs this."""
         node.seeds = [other.peer_address for other in others]
 
     def start(self) -> None:
-        """Start all that do not run, at once."""
+        """Start all stopped nodes in parallel."""
         started = [node.start(wait=False) for node in self.nodes if not node.running]
         for node in started:
             node.wait_ready_line()
 
     def join(self, nodes: Sequence[ClusterNode]) -> None:
-        """Bring nodes into the layout by one commit, and wait until every node has it and serves."""
+        """Add nodes to the layout in one commit, and wait until every node has the layout and is ready."""
         first = next(node for node in self.nodes if node.running)
         names = {node.name for node in nodes}
 
-        def met() -> bool:
+        def all_alive() -> bool:
             states = first.members()
             return all(states.get(name) == "alive" for name in names)
 
-        wait_until(met, FORM_TIMEOUT_S, f"{first.name} knows {sorted(names)}")
+        wait_until(all_alive, FORM_TIMEOUT_S, f"{first.name} knows {sorted(names)}")
         if names:
             remote = Remote(Address(first.host, first.http_port), first.secret.encode() or None)
             assert launcher.join(remote, [node.name for node in nodes]) == ""
@@ -537,12 +536,12 @@ class Cluster:
     def commit(
         self, version: int, *, by: ClusterNode | None = None, force: bool = False, within_s: float = 60
     ) -> None:
-        """Commit what is staged, and wait until all running nodes have it, and its data has moved."""
+        """Commit the staged layout, and wait until all running nodes have it and rebalancing is complete."""
         (by or self.nodes[0]).document("POST", "/v1/layout/commit", {"version": version, "force": force})
         self.wait_settled(version, within_s)
 
     def wait_settled(self, version: int, within_s: float = 60) -> None:
-        """Wait until all data has moved for a version of the layout."""
+        """Wait until rebalancing is complete for a layout version."""
 
         def settled() -> bool:
             layouts = [node.layout() for node in self.running()]
@@ -573,9 +572,10 @@ class Cluster:
     def difference(
         self, keys: Iterable[bytes], bucket: bytes = b"0", *, by: ClusterNode | None = None
     ) -> str:
-        """The first key whose primaries do not all have the same versions, with what they have; or empty.
+        """Describe the first key whose primaries have different versions; empty if there is none.
 
-        It asks every primary for each key: some thousand keys take seconds. ``repair`` compares all there is.
+        It queries every primary for each key, so a few thousand keys take seconds. ``repair`` compares all
+        data.
         """
         for document in (by or self.running()[0]).explain(keys, bucket):
             primaries = [replica for replica in document["replicas"] if replica["role"] == "primary"]
@@ -583,30 +583,30 @@ class Cluster:
                 replica["node"]: (replica["up"], replica["state"], sorted(map(_dot, replica["entries"])))
                 for replica in primaries
             }
-            same = len({repr(facts) for facts in seen.values()}) == 1
+            same = len({repr(replica_state) for replica_state in seen.values()}) == 1
             if not same or not all(up and state != "error" for up, state, _ in seen.values()):
                 return f"{document['key']}: {seen}"
         return ""
 
     def owners(self, key: bytes, bucket: bytes = b"0") -> list[ClusterNode]:
-        """Primaries of a key, first choice first."""
+        """Primaries of a key, in preference order."""
         (document,) = self.running()[0].explain([key], bucket)
         return [
             self.named(replica["node"]) for replica in document["replicas"] if replica["role"] == "primary"
         ]
 
     def assignment(self) -> list[list[str]]:
-        """Primaries of every partition, first choice first."""
+        """Primaries of every partition, in preference order."""
         layout = self.running()[0].layout()
         names, width = [node["node"] for node in layout["nodes"]], layout["width"]
         numbers = memoryview(base64.b64decode(layout["assignment"])).cast("H")
         return [
-            [names[numbers[width * partition + place]] for place in range(width)]
+            [names[numbers[width * partition + rank]] for rank in range(width)]
             for partition in range(layout["partitions"])
         ]
 
     def close(self) -> None:
-        """kill -9 for all; a stopped process dies of it too."""
+        """Send SIGKILL to all nodes, which also ends paused ones."""
         for node in self.nodes:
             if node.running:
                 node.kill()

@@ -1,7 +1,7 @@
-"""Clients that write to a cluster while it is broken, and keep account of every request.
+"""Clients that write to a cluster during faults, and record the outcome of every request.
 
-Each connection writes keys of its own, some at a time, and writes none twice. One whose node dies goes on at
-the next node, as a client would; what it had sent and not been answered counts as lost.
+Each connection pipelines writes to its own keys, and writes no key twice. If its node dies, it fails over to
+the next node, as a client would, and its unanswered requests count as lost.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from types import TracebackType
 from tests.system.cluster_harness import ClusterNode, encode, wait_until
 
 LOST = b""
-"""The reply of a request whose connection ended first."""
+"""The reply of a request whose connection closed before the reply arrived."""
 
 _BACKLOG_S = 0.002
 
@@ -29,8 +29,8 @@ class Request:
     """One write; times are monotonic seconds.
 
     Attributes:
-        node: That was asked.
-        reply: Raw, without its line end; ``LOST`` when there was none.
+        node: The node that received the request.
+        reply: The raw reply, without CRLF; ``LOST`` if there was none.
     """
 
     node: str
@@ -55,15 +55,15 @@ def value_of(key: bytes) -> bytes:
 
 @dataclass
 class Load:
-    """Writes until the end of its ``with``.
+    """Writes in a background thread until the ``with`` block exits.
 
     Args:
-        nodes: Where connections begin, and where they go on.
-        prefix: Of all keys.
-        connections: To each node.
-        depth: Requests in flight on a connection.
-        rate: Requests a second over all connections; 0 for as fast as it goes. A connection that was held up
-            does not catch up.
+        nodes: The nodes to connect to and to fail over to.
+        prefix: The prefix of all keys.
+        connections: Connections per node.
+        depth: Requests in flight per connection.
+        rate: Requests per second over all connections; 0 for no limit. A delayed connection does not
+            catch up.
     """
 
     nodes: Sequence[ClusterNode]
@@ -98,7 +98,7 @@ class Load:
         self.stop()
 
     def stop(self) -> None:
-        """Send nothing more, and wait for what is in flight."""
+        """Stop sending, and wait for the requests in flight."""
         self._stop.set()
         self._thread.join(60)
         assert not self._thread.is_alive(), "requests are still not answered"
@@ -109,7 +109,7 @@ class Load:
     # Results.
 
     def acknowledged(self) -> list[bytes]:
-        """Keys whose write was done."""
+        """Keys whose write was acknowledged."""
         return [request.key for request in list(self.requests) if request.done]
 
     def failed(self) -> list[Request]:
@@ -117,7 +117,7 @@ class Load:
         return [request for request in list(self.requests) if not request.done]
 
     def wait_for(self, count: int, timeout_s: float = 60.0) -> None:
-        """Wait until ``count`` writes that begin from now on are done."""
+        """Wait until ``count`` writes that start from now on are acknowledged."""
         since_s, seen, found = time.monotonic(), len(self.requests), 0
 
         def enough() -> bool:
@@ -130,19 +130,19 @@ class Load:
         wait_until(enough, timeout_s, f"{count} more writes are done")
 
     def p99_s(self, first_s: float, last_s: float) -> float:
-        """Latency that one of a hundred requests exceeds, of those begun between two moments."""
-        took = sorted(
+        """The p99 latency of the requests that started between two times."""
+        latencies = sorted(
             request.took_s for request in list(self.requests) if first_s <= request.began_s < last_s
         )
-        assert len(took) >= 200, f"{len(took)} requests are too few for a percentile"
-        return took[len(took) * 99 // 100]
+        assert len(latencies) >= 200, f"{len(latencies)} requests are too few for a percentile"
+        return latencies[len(latencies) * 99 // 100]
 
     # The thread.
 
     def _run(self) -> None:
         try:
             self._serve()
-        except Exception as error:  # noqa: BLE001  Any: ``stop`` raises it where somebody sees it.
+        except Exception as error:  # noqa: BLE001  ``stop`` re-raises it in the test's thread.
             self._failure = error
 
     def _serve(self) -> None:
@@ -159,10 +159,10 @@ class Load:
 class _Client:
     """One connection."""
 
-    def __init__(self, load: Load, number: int, place: int) -> None:
+    def __init__(self, load: Load, number: int, node_index: int) -> None:
         self._load = load
         self._number = number
-        self._place = place
+        self._node_index = node_index
         self._written = 0
         self._input = b""
         self._due_s = 0.0
@@ -170,13 +170,13 @@ class _Client:
         self.waiting: deque[Request] = deque()
 
     def connect(self) -> None:
-        """To the first node from its place on that takes it; none may be there for a moment."""
+        """Connect to the first node from ``_node_index`` on that accepts. All may be down for a moment."""
         nodes = self._load.nodes
         for step in range(len(nodes)):
-            place = (self._place + step) % len(nodes)
+            node_index = (self._node_index + step) % len(nodes)
             with contextlib.suppress(OSError):
-                self._socket = nodes[place].connect()
-                self._place = place
+                self._socket = nodes[node_index].connect()
+                self._node_index = node_index
                 self._socket.setblocking(False)
                 self._load._selector.register(self._socket, selectors.EVENT_READ, self)
                 return
@@ -202,14 +202,14 @@ class _Client:
             key = b"%b:%d:%d" % (load.prefix, self._number, self._written)
             self._written += 1
             data.append(encode(b"SET", key, value_of(key)))
-            self.waiting.append(Request(load.nodes[self._place].name, key, now_s))
+            self.waiting.append(Request(load.nodes[self._node_index].name, key, now_s))
         try:
-            # A pipeline fits into the socket's buffer: what is not taken would be a dead connection.
+            # A pipeline fits into the socket's buffer, so a short send would mean a dead connection.
             assert self._socket.send(b"".join(data)) == sum(map(len, data))
         except BlockingIOError:
             raise AssertionError("the node does not read") from None
         except OSError:
-            self._lose()
+            self._fail_over()
 
     def receive(self) -> None:
         assert self._socket is not None
@@ -218,7 +218,7 @@ class _Client:
         except OSError:
             data = b""
         if not data:
-            self._lose()
+            self._fail_over()
             return
         *lines, self._input = (self._input + data).split(b"\r\n")
         now_s = time.monotonic()
@@ -231,13 +231,13 @@ class _Client:
             self._socket.close()
             self._socket = None
 
-    def _lose(self) -> None:
+    def _fail_over(self) -> None:
         self.close()
         self._input = b""
         now_s = time.monotonic()
         while self.waiting:
             self._over(LOST, now_s)
-        self._place = (self._place + 1) % len(self._load.nodes)
+        self._node_index = (self._node_index + 1) % len(self._load.nodes)
 
     def _over(self, reply: bytes, now_s: float) -> None:
         request = self.waiting.popleft()
@@ -246,12 +246,12 @@ class _Client:
 
 
 def sample(keys: Sequence[bytes], count: int) -> list[bytes]:
-    """About ``count`` of some keys, evenly over all of them, the last one too."""
+    """About ``count`` evenly spaced keys, including the last one."""
     return [*keys[:: max(1, len(keys) // count)], *keys[-1:]]
 
 
 def missing(node: ClusterNode, keys: Iterable[bytes]) -> list[bytes]:
     """The keys of a load for which a node does not return the written value."""
-    asked = list(keys)
-    found = node.pipeline([(b"GET", key) for key in asked])
-    return [key for key, value in zip(asked, found, strict=True) if value != value_of(key)]
+    key_list = list(keys)
+    found = node.pipeline([(b"GET", key) for key in key_list])
+    return [key for key, value in zip(key_list, found, strict=True) if value != value_of(key)]

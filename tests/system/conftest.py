@@ -15,7 +15,7 @@ NodeStarter = Callable[..., ClusterNode]
 
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[NodeStarter]:
-    """Starts nodes on directories of the test; all are killed at its end."""
+    """A function that starts nodes in the test's directory. All are killed when the test ends."""
     nodes: list[ClusterNode] = []
 
     def start(*options: str, directory: str = "data") -> ClusterNode:

@@ -1,4 +1,4 @@
-"""Looks at real nodes of several processes."""
+"""Helpers to inspect real multi-process nodes."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ TIMEOUT_S = 100.0
 
 
 def options(count: int | None) -> list[str]:
-    """Options of a small node; None leaves the number of processes to its directory."""
-    # On a busy machine no process may count as down. A killed one is missed at once all the same.
-    patient = ["--peer-timeout-ms", "60s", "--request-timeout-ms", "60s"]
+    """Options for a small node. With None, the data directory determines the number of processes."""
+    # Long timeouts, so that no process is marked down on a busy machine. A kill is still detected at once.
+    long_timeouts = ["--peer-timeout-ms", "60s", "--request-timeout-ms", "60s"]
     return [
         "--partitions",
         "64",
         "--process-ports",
         "0",
-        *patient,
+        *long_timeouts,
         *(["--processes", str(count)] if count else []),
     ]
 
@@ -30,7 +30,7 @@ def children(node: ClusterNode) -> list[int]:
 
 
 def is_gone(pid: int) -> bool:
-    """Whether a process has ended. Nobody may be there to collect its exit code."""
+    """Whether a process has exited. A zombie counts, because its parent may be gone."""
     try:
         return all(
             (task / "stat").read_text().rpartition(")")[2].split()[0] in "ZX"
@@ -41,19 +41,23 @@ def is_gone(pid: int) -> bool:
 
 
 def kill_whole(node: ClusterNode) -> None:
-    """Kill the supervisor with kill -9, and wait until the system has ended its processes."""
+    """Send SIGKILL to the supervisor, and wait until the kernel has ended its child processes."""
     pids = children(node)
     node.kill()
     wait_until(lambda: all(map(is_gone, pids)), TIMEOUT_S, "no process outlives its supervisor")
 
 
 def entry(asked: ClusterNode, name: str) -> dict[str, Any]:
-    """The entry of a node among the members."""
+    """The member entry of node ``name``, as ``asked`` reports it."""
     members = asked.document("GET", "/v1/members")["members"]
     return next((member for member in members if member["node"] == name), {})
 
 
 def live_processes(asked: ClusterNode, name: str) -> list[str]:
-    """The processes of a node that another one reaches; empty unless it reaches all."""
+    """The processes of node ``name``; empty unless ``asked`` reaches all of them."""
     found = entry(asked, name)
-    return [one["node"] for one in found.get("processes", [found])] if found.get("state") == "alive" else []
+    return (
+        [process["node"] for process in found.get("processes", [found])]
+        if found.get("state") == "alive"
+        else []
+    )

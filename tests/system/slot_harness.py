@@ -1,4 +1,4 @@
-"""Real nodes with ports for clients of Redis Cluster."""
+"""Real nodes with ports for Redis Cluster clients."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ USER, PASSWORD = "shop", "a password of the shop"
 
 
 def port_of(node: ClusterNode) -> int:
-    """The port of a node for clients of Redis Cluster."""
+    """The port of a node for Redis Cluster clients."""
     return int(node.options[node.options.index("--resp-cluster") + 1].rpartition(":")[2])
 
 
 def masters_at(node: ClusterNode) -> set[int]:
     """The ports of the nodes that have slots in a node's map."""
     with redis.Redis(HOST, port_of(node), protocol=2) as client:
-        return {one[2][1] for one in client.execute_command("CLUSTER", "SLOTS")}
+        return {slot_range[2][1] for slot_range in client.execute_command("CLUSTER", "SLOTS")}
 
 
 def wait_for_maps(cluster: Cluster) -> None:
@@ -49,12 +49,12 @@ def slot_nodes(directory: Path, count: int, *, spares: int = 0) -> Iterator[Clus
 
 
 def passed_on(cluster: Cluster) -> float:
-    """Operations that the running nodes have passed on."""
+    """The number of operations that the running nodes have forwarded."""
     return sum(node.metric("sadik_forwarded_operations_total", direction="out") for node in cluster.running())
 
 
 def sets_at(node: ClusterNode) -> int:
-    """SET commands that clients have sent to a node."""
+    """The number of SET commands that clients have sent to a node."""
     found = re.search(rb"cmdstat_set:calls=(\d+)", node.command(b"INFO", b"commandstats"))
     return int(found[1]) if found else 0
 
@@ -67,7 +67,7 @@ def wait_for_sets(node: ClusterNode, count: int) -> None:
 
 @contextmanager
 def guarded_node(directory: Path) -> Iterator[tuple[int, str]]:
-    """A node with TLS and ``USER``, who may write database 0. Gives the port and the file of the CA."""
+    """A node with TLS and ``USER``, who may write database 0. Yields the port and the CA file."""
     authority = Authority(directory)
     ca, secret, password = authority.files.cert, directory / "secret", directory / "password"
     secret.write_text("the secret of all nodes")

@@ -1,4 +1,4 @@
-"""Real nodes with a limit of memory on a bad day: long queues, slow subscribers and full caches."""
+"""Real nodes with a memory limit under stress: long queues, slow subscribers and full caches."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def serving(directory, *options):
 
 
 def troubles(node):
-    return " ".join(one["text"] for one in json.loads(get(node, "/v1/overview"))["troubles"])
+    return " ".join(problem["text"] for problem in json.loads(get(node, "/v1/overview"))["troubles"])
 
 
 def test_a_script_moves_a_backlog_of_due_jobs(tmp_path):
@@ -61,7 +61,7 @@ def test_a_script_that_spends_its_time_in_libraries_is_stopped_in_time(tmp_path,
         assert "a script that timed out" in troubles(node)
 
 
-def test_subscribers_that_do_not_read_leave_room_for_writes(tmp_path):
+def test_subscribers_that_do_not_read_are_evicted_so_that_writes_succeed(tmp_path):
     with serving(tmp_path, "--memory-max", "200MiB") as (node, client), contextlib.ExitStack() as stack:
         for number in range(40):
             subscriber = stack.enter_context(node.connect())
@@ -81,7 +81,7 @@ def test_the_largest_value_can_be_read(tmp_path):
 
 
 @pytest.mark.torture
-def test_a_cache_without_a_limit_of_its_own_evicts_at_the_limit_of_the_node(tmp_path):
+def test_a_cache_without_maxmemory_evicts_at_the_memory_limit_of_the_node(tmp_path):
     with serving(tmp_path, "--memory-max", "130MiB") as (_, client):
         client.config_set("maxmemory-policy", "allkeys-lru")
         client.set("busy", "v")
@@ -100,7 +100,7 @@ def test_the_default_caches_of_twenty_clients_are_tracked(tmp_path):
         assert 'sadik_limit_hits_total{limit="tracked_keys"} 0' in get(node, "/metrics")
 
 
-def test_consumers_do_not_disturb_the_watch_of_a_stream(tmp_path):
+def test_consumer_group_reads_and_acks_do_not_abort_a_watch_on_the_stream(tmp_path):
     with serving(tmp_path) as (_, client), client.pipeline() as watcher:
         entry = client.xadd("s", {"f": "v"})
         client.xgroup_create("s", "g", 0)

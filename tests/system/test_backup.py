@@ -1,4 +1,4 @@
-"""Backups of real clusters whose clients work on: nothing acknowledged is missing, on any new layout."""
+"""Backups of real clusters under load: a restore onto any layout has all acknowledged writes."""
 
 from __future__ import annotations
 
@@ -61,14 +61,16 @@ def check(node: ClusterNode) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 5])
-def test_a_backup_of_a_busy_cluster_fills_any_layout(cluster: Cluster, tmp_path: Path, count: int) -> None:
+def test_a_backup_of_a_busy_cluster_restores_onto_any_layout(
+    cluster: Cluster, tmp_path: Path, count: int
+) -> None:
     writer = Writer(cluster[1])
     writer.start()
     wait_until(lambda: writer.acknowledged > 500, 30, "the writer is at work")
     acknowledged = writer.acknowledged
-    done = sadik(cluster[0], "backup", tmp_path / "backup")
+    report = sadik(cluster[0], "backup", tmp_path / "backup")
     writer.is_over = True
-    assert (done["nodes"], done["missing"], done["bytes_copied"]) == (["n1", "n2", "n3"], [], 0)
+    assert (report["nodes"], report["missing"], report["bytes_copied"]) == (["n1", "n2", "n3"], [], 0)
     assert sadik(cluster[0], "verify", tmp_path / "backup")["sound"]
     with Cluster.form(tmp_path / "target", count) as target:
         for _ in range(2):
@@ -82,25 +84,26 @@ def test_a_backup_of_a_busy_cluster_fills_any_layout(cluster: Cluster, tmp_path:
     writer.join(30)
 
 
-def test_later_backups_read_what_is_new(cluster: Cluster, tmp_path: Path) -> None:
-    """On another disk than the data, where only files of the backup before can be linked."""
-    place = Path("/dev/shm") / tmp_path.name
-    place.mkdir()
+def test_incremental_backup_copies_only_new_data(cluster: Cluster, tmp_path: Path) -> None:
+    """The backups are on another disk than the data, so only files of the previous backup can be
+    hard-linked."""
+    backup_root = Path("/dev/shm") / tmp_path.name
+    backup_root.mkdir()
     try:
-        first = sadik(cluster[0], "backup", place / "first")
+        first = sadik(cluster[0], "backup", backup_root / "first")
         assert first["bytes_copied"] == first["bytes"] > 0
         cluster[0].command(b"SET", b"new", b"value")
-        second = sadik(cluster[0], "backup", place / "second", "--since", place / "first")
+        second = sadik(cluster[0], "backup", backup_root / "second", "--since", backup_root / "first")
         assert 0 < second["bytes_copied"] < 5000
         assert second["bytes"] == first["bytes"] + second["bytes_copied"]
-        shutil.rmtree(place / "first")
-        assert sadik(cluster[0], "verify", place / "second")["sound"]
-        assert any(name.endswith(b"new") for name in content(place / "second"))
+        shutil.rmtree(backup_root / "first")
+        assert sadik(cluster[0], "verify", backup_root / "second")["sound"]
+        assert any(name.endswith(b"new") for name in content(backup_root / "second"))
     finally:
-        shutil.rmtree(place)
+        shutil.rmtree(backup_root)
 
 
-def test_a_node_that_is_down_is_named(cluster: Cluster, tmp_path: Path) -> None:
+def test_backup_reports_a_node_that_is_down(cluster: Cluster, tmp_path: Path) -> None:
     cluster[2].stop()
     try:
         wait_until(lambda: cluster[0].members()["n3"] == "dead", 60, "n3 counts as dead")
@@ -110,15 +113,15 @@ def test_a_node_that_is_down_is_named(cluster: Cluster, tmp_path: Path) -> None:
         assert "n3 cannot be reached" in refused["detail"]
         assert not (tmp_path / "backup").exists()
         cluster[0].command(b"SET", b"while away", b"value")
-        done = sadik(cluster[0], "backup", tmp_path / "backup", "--partial")
-        assert done["missing"] == ["n3"]
+        report = sadik(cluster[0], "backup", tmp_path / "backup", "--partial")
+        assert report["missing"] == ["n3"]
         assert any(name.endswith(b"while away") for name in content(tmp_path / "backup"))
     finally:
         cluster[2].start()
         wait_until(lambda: cluster[0].members()["n3"] == "alive", 60, "n3 is back")
 
 
-def test_a_flush_after_the_backup_is_told(cluster: Cluster, tmp_path: Path) -> None:
+def test_restore_reports_keys_hidden_by_a_flush_after_the_backup(cluster: Cluster, tmp_path: Path) -> None:
     for number in range(10):
         cluster[0].request("PUT", f"/v1/kv/9/{number}", body=b"x")
     sadik(cluster[0], "backup", tmp_path / "backup")
@@ -156,8 +159,8 @@ def test_a_restore_undoes_no_later_change_of_a_bucket(tmp_path: Path) -> None:
         assert node.document("GET", "/v1/buckets/locks")["consistent"]
 
 
-def test_the_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
-    """It runs several times a day; what is older than a week goes, and what is new since the last is read."""
+def test_the_daily_backup_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
+    """The script can run several times a day. It deletes backups older than a week, and is incremental."""
     page = (Path(__file__).parents[2] / "docs/backup.md").read_text()
     script = re.search(r"```\n(set -e\n.*?)```", page, re.DOTALL)
     assert script
@@ -169,14 +172,14 @@ def test_the_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "new" / "of a run that was killed").touch()
     clock = tmp_path / "clock"
     clock.touch()
-    places = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    environment = {"PATH": places, "SADIK_NODE": f"{cluster[0].host}:{cluster[0].http_port}"}
+    search_path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = {"PATH": search_path, "SADIK_NODE": f"{cluster[0].host}:{cluster[0].http_port}"}
     for second in (1, 2):
         os.utime(clock, (1_800_000_000 + second, 1_800_000_000 + second))
-        done = subprocess.run(
+        result = subprocess.run(
             ["sh", "-c", text], env=environment, capture_output=True, text=True, timeout=120, check=False
         )
-        assert done.returncode == 0, done.stderr
+        assert result.returncode == 0, result.stderr
     names = ["2027-01-15T080001Z", "2027-01-15T080002Z"]
     assert sorted(path.name for path in tmp_path.iterdir()) == [*names, "clock", "latest"]
     assert (tmp_path / "latest").resolve().name == names[1]
@@ -185,9 +188,9 @@ def test_the_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.torture
 @pytest.mark.timeout(400)
-def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path: Path) -> None:
-    """One node goes to two processes, is backed up, starts from the backup with one, and takes restores."""
-    keys, members = [b"key:%d" % it for it in range(200)], [b"%d" % it for it in range(2500)]
+def test_strongly_consistent_bucket_survives_backups_and_process_count_changes(tmp_path: Path) -> None:
+    """A node changes to two processes, is backed up, starts from the backup with one, and is restored."""
+    keys, members = [b"key:%d" % number for number in range(200)], [b"%d" % number for number in range(2500)]
     reads = [*((b"GET", key) for key in keys), (b"SCARD", b"set")]
     backup = tmp_path / "backup"
 
@@ -195,12 +198,12 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
         node.options = options(count)
         node.start()
 
-        def has_moved() -> bool:
+        def is_rebalanced() -> bool:
             layout = node.layout()
             is_settled = (layout["version"], layout["step"]) == (version, "settled")
             return is_settled and len(live_processes(node, "n1")) == count
 
-        wait_until(has_moved, TIMEOUT_S, f"the data is in {count} processes")
+        wait_until(is_rebalanced, TIMEOUT_S, f"the data is in {count} processes")
         assert node.pipeline(reads) == [*keys, b":2500"]
 
     with Cluster.form(tmp_path / "source", 1, options=options(1)) as cluster:
@@ -237,7 +240,7 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
 
 
 @pytest.mark.torture
-def test_neither_a_backup_nor_an_old_disk_undoes_a_forgotten_delete(tmp_path: Path) -> None:
+def test_neither_a_backup_nor_an_old_disk_resurrects_a_key_after_tombstone_purge(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Cluster.form(tmp_path / "nodes", 3) as nodes:
         first, last = nodes[0], nodes[2]

@@ -1,4 +1,4 @@
-"""``sadik can-stop`` beside a cluster of real nodes that are stopped, started and wiped."""
+"""``sadik can-stop`` on a cluster of real nodes that are stopped, started and wiped."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def refusal(cluster: Cluster, asked: str, node: str) -> str:
-    """Why a node must not stop, as another one says; empty where it may."""
+    """The reason why ``node`` must not stop, according to ``asked``; empty if it may stop."""
     remote = Remote(Address.parse(cluster.nodes[asked].http, "http"))
     try:
         assert remote.get(f"/v1/can-stop?node={node}") == {"node": node, "can_stop": True}
@@ -37,8 +37,7 @@ def keys(cluster: Cluster, node: str) -> int:
     return int(Remote(Address.parse(cluster.nodes[node].http, "http")).get("/v1/status")["keys"])
 
 
-def test_one_node_after_another(cluster: Cluster) -> None:
-    """The second one waits until the first is back, and has what was written meanwhile."""
+def test_next_node_may_stop_only_after_the_previous_one_has_caught_up(cluster: Cluster) -> None:
     cluster.kill("n1")
     for number in range(100):
         cluster.client.put(f"key{number}", b"1")
@@ -52,8 +51,8 @@ def test_one_node_after_another(cluster: Cluster) -> None:
     assert keys(cluster, "n1") == 101
 
 
-def test_a_node_that_has_lost_its_disk_is_no_copy(cluster: Cluster) -> None:
-    """It is filled at once, though no exchange is due for an hour; until then the others must stay."""
+def test_a_wiped_node_counts_as_a_replica_only_once_it_is_refilled(cluster: Cluster) -> None:
+    """The refill starts at once, although anti-entropy is not due for an hour."""
     for number in range(100):
         cluster.client.put(f"key{number}", b"1")
     cluster.kill("n2")
@@ -63,5 +62,5 @@ def test_a_node_that_has_lost_its_disk_is_no_copy(cluster: Cluster) -> None:
     assert keys(cluster, "n2") == 100
 
 
-def test_who_is_no_member(cluster: Cluster) -> None:
+def test_can_stop_is_refused_for_a_non_member(cluster: Cluster) -> None:
     assert refusal(cluster, "n1", "n4") == "node n4 is not a member of the cluster"

@@ -1,4 +1,4 @@
-"""The caches of client libraries, and keyspace notifications, on real nodes of which one is killed."""
+"""Client-side caches and keyspace notifications, on real nodes of which one is killed."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ pytestmark = [pytest.mark.deep, pytest.mark.timeout(600)]
 
 KEYS = [f"key:{number}" for number in range(12)]
 Reader = Callable[[str], str]
-"""Gives the value of a key, and ``true`` behind it if the cache had the value."""
+"""Returns the value of a key, followed by ``true`` for a cache hit."""
 
 
 def check_caches(cluster: Cluster, readers: list[Reader]) -> None:
-    """Each new value gets into all caches, before and after the death of the third node."""
+    """Each new value reaches all caches, before and after the third node is killed."""
 
-    def have(value: str) -> bool:
+    def all_cached(value: str) -> bool:
         return {read(key) for read in readers for key in KEYS} == {f"{value} true"}
 
     for value, number in enumerate([0, 1, 2, 1, 0]):
@@ -39,7 +39,7 @@ def check_caches(cluster: Cluster, readers: list[Reader]) -> None:
         if number == 2:
             cluster[2].kill()
             wait_for_maps(cluster)
-        wait_until(partial(have, str(value)), 60, f"all caches have the value {value}")
+        wait_until(partial(all_cached, str(value)), 60, f"all caches have the value {value}")
 
 
 def test_redis_py(tmp_path: Path) -> None:
@@ -107,4 +107,6 @@ def test_redirects_and_events_cross_the_processes_of_a_node(tmp_path: Path) -> N
         for key in KEYS:
             cache.set(key, 1, px=100)
         messages = [str(listener.connection.read_response()[2]) for _ in KEYS * 2]
-        assert sorted(messages) == sorted(str(one) for key in KEYS for one in (key.encode(), [key.encode()]))
+        assert sorted(messages) == sorted(
+            str(payload) for key in KEYS for payload in (key.encode(), [key.encode()])
+        )

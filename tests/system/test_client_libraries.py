@@ -1,7 +1,7 @@
-"""A client library against a real node, as programs use it: deep pipelines, big values, refusals, restarts.
+"""A client library against a real node, as programs use it: deep pipelines, big values, errors, restarts.
 
-What was checked by hand with clients of other languages is in docs/clients.md; these are the same stories
-with the library that the tests have anyway.
+docs/clients.md lists what was checked by hand with clients of other languages. These are the same scenarios
+with redis-py, which the tests depend on anyway.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PROTOCOLS = pytest.mark.parametrize("protocol", [2, 3])
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
-    """One node for all tests that leave it as they found it."""
+    """One node shared by all tests that clean up after themselves."""
     node = lone_node(tmp_path_factory.mktemp("shared") / "data")
     yield node
     node.kill()
@@ -33,7 +33,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
 
 @pytest.fixture
 def client(shared: ClusterNode, protocol: int) -> Iterator[redis.Redis]:
-    """One connection on an empty database; nothing is tried twice, so that nothing is hidden."""
+    """One connection to an empty database. Retries are disabled, because they would hide errors."""
     with redis.Redis(
         port=shared.resp_port, db=protocol, protocol=protocol, single_connection_client=True, retry=None
     ) as client:
@@ -44,7 +44,7 @@ def client(shared: ClusterNode, protocol: int) -> Iterator[redis.Redis]:
 
 @PROTOCOLS
 def test_deep_pipeline_and_scan(client: redis.Redis) -> None:
-    """A thousand commands in flight are answered in order, and SCAN finds what they wrote."""
+    """A thousand pipelined commands are answered in order, and SCAN finds what they wrote."""
     with client.pipeline(transaction=False) as pipeline:
         for number in range(1000):
             pipeline.set(b"key %d \x00\r\n\xff" % number, b"%d" % number, ex=1000)
@@ -62,8 +62,8 @@ def test_deep_pipeline_and_scan(client: redis.Redis) -> None:
 
 @PROTOCOLS
 def test_big_values(client: redis.Redis) -> None:
-    """10 MiB go in and out; what is above the value limit is refused, and the connection stays."""
-    number = client.client_id()
+    """A 10 MiB value round-trips. A value above the limit is refused, and the connection stays open."""
+    client_id = client.client_id()
     big = bytes(range(256)) * (10 * MIB // 256)
     assert client.set("big", big)
     assert client.get("big") == big
@@ -75,7 +75,7 @@ def test_big_values(client: redis.Redis) -> None:
         replies = pipeline.execute(raise_on_error=False)
     assert isinstance(replies.pop(1), redis.ResponseError)
     assert replies == [True, 10 * MIB, b"1"]
-    assert client.client_id() == number
+    assert client.client_id() == client_id
 
 
 @PROTOCOLS
@@ -92,9 +92,9 @@ def test_big_values(client: redis.Redis) -> None:
     ],
 )
 def test_refused_command_leaves_the_connection_as_it_was(client: redis.Redis, words: str) -> None:
-    """Alone, in a pipeline and in a transaction: the error is the command's own, and the next one works."""
-    number = client.client_id()
-    # Never -NOSCRIPT: it would send clients into loading the script and trying again.
+    """Alone, in a pipeline and in a transaction, only this command fails, and the next one works."""
+    client_id = client.client_id()
+    # Never -NOSCRIPT, which would make clients load the script and retry.
     with pytest.raises(redis.ResponseError) as refusal:
         client.execute_command(*words.split())
     assert not isinstance(refusal.value, redis.exceptions.NoScriptError)
@@ -111,11 +111,11 @@ def test_refused_command_leaves_the_connection_as_it_was(client: redis.Redis, wo
     with pytest.raises(redis.exceptions.ExecAbortError):
         client.execute_command("EXEC")
     assert client.get("key") == b"value"
-    assert client.client_id() == number
+    assert client.client_id() == client_id
 
 
-def test_argument_above_the_limit_is_answered(start_node: NodeStarter) -> None:
-    """The client sends on while the node has long refused; the error must not be lost in a reset."""
+def test_error_for_an_oversized_argument_reaches_the_client(start_node: NodeStarter) -> None:
+    """The client keeps sending long after the node has refused. The error must not be lost in a TCP reset."""
     node = start_node("--value-bytes-max", "64KiB", "--resp-bulk-bytes-max", "1MiB")
     client = redis.Redis(port=node.resp_port, retry=None)
     for _ in range(3):
@@ -132,8 +132,8 @@ def test_argument_above_the_limit_is_answered(start_node: NodeStarter) -> None:
     assert received == b"+OK\r\n-ERR Protocol error: invalid bulk length\r\n"
 
 
-def test_programs_go_on_after_a_restart(start_node: NodeStarter) -> None:
-    """A client that reconnects by itself, as most do, needs no help; SCAN goes on where it was."""
+def test_client_reconnects_and_resumes_scan_after_a_restart(start_node: NodeStarter) -> None:
+    """A client that reconnects automatically, as most do, needs no help, and its SCAN cursor stays valid."""
     node = start_node()
     address = f"127.0.0.1:{node.resp_port}"
     client = redis.Redis(port=node.resp_port, db=3, client_name="program")
@@ -153,7 +153,7 @@ def test_programs_go_on_after_a_restart(start_node: NodeStarter) -> None:
 
 @PROTOCOLS
 def test_asyncio_client(shared: ClusterNode, protocol: int) -> None:
-    """Many connections at once, pipelines and a walk through the keys, as text."""
+    """Many concurrent connections, pipelines and SCAN, with decoded responses."""
 
     async def scenario() -> None:
         client = redis.asyncio.Redis(

@@ -1,4 +1,4 @@
-"""Real clients against a real node: what users see first must be what they expect."""
+"""Real clients against a real node: a user's first sessions must work as documented."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_redis_cli_session(node: ClusterNode) -> None:
 
 @needs("redis-benchmark")
 def test_redis_benchmark_runs(node: ClusterNode) -> None:
-    """Any error reply ends it with 1; without ``-r`` all requests hit one key."""
+    """redis-benchmark exits with 1 on any error reply. Without ``-r`` all requests hit one key."""
     for extra in ([], ["-r", "1000"], ["-P", "16"]):
         subprocess.run(
             [
@@ -126,7 +126,7 @@ def test_curl_session(node: ClusterNode) -> None:
 
 
 @needs("curl")
-def test_both_faces_show_the_same_data(node: ClusterNode) -> None:
+def test_resp_and_http_show_the_same_data(node: ClusterNode) -> None:
     """RESP database n is bucket "n"; keys are any bytes on both."""
     client = redis.Redis(port=node.resp_port)
     client.set(b"\x00/%2F \xff", b"value")
@@ -137,7 +137,8 @@ def test_both_faces_show_the_same_data(node: ClusterNode) -> None:
     context, values = client.execute_command("SADIK.GET", "new")
     assert [value[0] for value in values] == [b"by http"]
     assert client.execute_command("SADIK.PUT", "new", context, "again")
-    # The first context is stale now: what it saw is gone, so this is a sibling and no context comes back.
+    # The first context is stale now, because its version was replaced. So this write creates a sibling, and
+    # returns no context.
     assert client.execute_command("SADIK.PUT", "new", context, "concurrent") is None
     assert curl(node, "/v1/kv/0/new")[0] == 300
     client.set("new", "one")
@@ -166,14 +167,15 @@ Celery(backend=url).backend.store_result("by-celery", 1, "SUCCESS")
 def test_a_url_names_the_bucket_of_a_whole_pool(
     start_node: NodeStarter, tmp_path: Path, is_guarded: bool
 ) -> None:
-    """Settings of programs have nothing but a URL. Cause: SADIK.USE held for one connection, silently."""
+    """Applications are configured with only a URL. Regression: SADIK.USE silently applied to one
+    connection."""
     name, password = "default", ":any"
     if is_guarded:
         (tmp_path / "secret").write_text("correct horse battery")
         node = start_node("--secret-file", str(tmp_path / "secret"))
-        order = {"action": "add", "name": "ann", "password": "long enough", "write": ["carts"]}
+        new_user = {"action": "add", "name": "ann", "password": "long enough", "write": ["carts"]}
         options = ("-u", ":correct horse battery", "-H", "Content-Type: application/json")
-        assert curl(node, "/v1/users", "-d", json.dumps(order), *options)[0] == 200
+        assert curl(node, "/v1/users", "-d", json.dumps(new_user), *options)[0] == 200
         name, password = "ann", ":long%20enough"
     else:
         node = start_node()
@@ -198,7 +200,7 @@ def test_a_url_names_the_bucket_of_a_whole_pool(
     pool.disconnect()
 
 
-def test_a_secret_is_asked_for(start_node: NodeStarter, tmp_path: object) -> None:
+def test_clients_must_present_the_secret(start_node: NodeStarter, tmp_path: object) -> None:
     """Without the secret, neither Redis clients nor HTTP clients can read or write."""
     secret = f"{tmp_path}/secret"
     with open(secret, "w", encoding="ascii") as file:

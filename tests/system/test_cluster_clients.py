@@ -1,4 +1,4 @@
-"""Any node takes any request: Redis clients, curl and the Python client on clusters of three and five."""
+"""Any node serves any request: Redis clients, curl and the Python client on clusters of three and five."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ PRIVATE_BYTES_MAX = 62 << 20
 
 @pytest.fixture(scope="module", params=[3, 5], ids=["three", "five"])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Nodes on which every test brings its own keys; with five, most keys have no replica on a given node."""
+    """A shared cluster; each test uses its own keys. With five nodes, a given node lacks many keys'
+    replicas."""
     count: int = request.param
     with Cluster.form(tmp_path_factory.mktemp("clients"), count) as cluster:
         yield cluster
@@ -43,7 +44,7 @@ def clients(cluster: Cluster, database: int, protocol: int = 2) -> list[redis.Re
 
 
 def test_idle_node_takes_little_memory(cluster: Cluster) -> None:
-    """The first test of the module: the nodes have only met so far."""
+    """Must be the first test of the module, because the nodes have served no requests yet."""
     wait_until(
         lambda: all(
             node.document("GET", "/v1/status")["live_members"] == len(cluster) for node in cluster.nodes
@@ -79,7 +80,7 @@ def test_redis_cli_session_over_all_nodes(cluster: Cluster) -> None:
 
 
 def test_commands_on_two_keys_over_all_nodes(cluster: Cluster) -> None:
-    """Whichever nodes hold the keys, and whichever node is asked."""
+    """It does not matter which nodes hold the keys, or which node receives the command."""
     connected = clients(cluster, 7)
     for number in range(40):
         client, other = connected[number % len(connected)], connected[(number + 1) % len(connected)]
@@ -93,7 +94,7 @@ def test_commands_on_two_keys_over_all_nodes(cluster: Cluster) -> None:
         assert other.bitop("XOR", both, old, new) == 3
         assert client.get(both) == b"\1\0\0"
         assert client.rename(old, new)
-        assert [one.get(new) for one in connected] == [b"`bc"] * len(connected)
+        assert [reader.get(new) for reader in connected] == [b"`bc"] * len(connected)
         assert other.pexpiretime(new) == expires
         assert other.exists(old) == 0
         with pytest.raises(redis.ResponseError, match="no such key"):
@@ -102,7 +103,7 @@ def test_commands_on_two_keys_over_all_nodes(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_redis_py_over_all_nodes(cluster: Cluster, protocol: int) -> None:
-    """Commands over many keys fan out; a pipeline of plain and other commands keeps its order."""
+    """Multi-key commands fan out; a pipeline that mixes reads, writes and updates keeps its order."""
     connected = clients(cluster, 1 + protocol, protocol)
     for number, client in enumerate(connected):
         other = connected[number - 1]
@@ -127,7 +128,7 @@ def test_redis_py_over_all_nodes(cluster: Cluster, protocol: int) -> None:
     left = 20 * len(cluster)
     assert [client.dbsize() for client in connected] == [left] * len(cluster)
     assert connected[0].randomkey() is not None
-    # A flush counts on every node before it is acknowledged.
+    # A flush takes effect on every node before it is acknowledged.
     assert connected[-1].flushdb()
     assert [client.dbsize() for client in connected] == [0] * len(cluster)
     assert [list(client.scan_iter()) for client in connected] == [[]] * len(cluster)
@@ -135,8 +136,8 @@ def test_redis_py_over_all_nodes(cluster: Cluster, protocol: int) -> None:
         client.close()
 
 
-def test_commands_that_read_and_write_are_serial_at_any_one_node(cluster: Cluster) -> None:
-    """A node that has no replica passes them to one coordinator; one that has is the coordinator itself."""
+def test_read_modify_write_commands_are_serialized_at_any_one_node(cluster: Cluster) -> None:
+    """A node without a replica forwards them to one coordinator; a node with a replica coordinates them."""
     for number, node in enumerate(cluster.nodes):
         key = f"log:{number}"
         connected = [redis.Redis(port=node.resp_port, db=6, retry=None) for _ in range(4)]
@@ -147,13 +148,13 @@ def test_commands_that_read_and_write_are_serial_at_any_one_node(cluster: Cluste
         with ThreadPoolExecutor(len(connected)) as threads:
             lengths = [length for found in threads.map(append, connected) for length in found]
         assert sorted(lengths) == list(range(1, 101))
-        assert [one.strlen(key) for one in clients(cluster, 6)] == [100] * len(cluster)
+        assert [reader.strlen(key) for reader in clients(cluster, 6)] == [100] * len(cluster)
 
 
 @needs("redis-benchmark")
 @pytest.mark.parametrize(("tests", "count"), [("set,get", 2000), ("mset", 200)])
 def test_redis_benchmark_runs_against_a_cluster(cluster: Cluster, tests: str, count: int) -> None:
-    """Any error reply ends it with 1."""
+    """redis-benchmark exits with 1 on any error reply."""
     options = ["--dbnum", "7", "-t", tests, "-n", str(count), "-q", "-r", "1000", "-P", "8"]
     command = ["redis-benchmark", "-p", str(cluster[-1].resp_port), *options]
     subprocess.run(command, check=True, capture_output=True, timeout=60)
@@ -163,16 +164,16 @@ def test_redis_benchmark_runs_against_a_cluster(cluster: Cluster, tests: str, co
 
 
 @needs("curl")
-def test_siblings_are_seen_and_settled_through_any_node(cluster: Cluster) -> None:
-    """Contexts are the cluster's: what one node gave another one takes."""
+def test_siblings_are_read_and_resolved_through_any_node(cluster: Cluster) -> None:
+    """Contexts are valid cluster-wide: each node accepts a context from another node."""
     for number, node in enumerate(cluster.nodes):
-        others = [one for one in cluster.nodes if one is not node]
+        others = [peer for peer in cluster.nodes if peer is not node]
         path = f"/v1/kv/carts/ann{number}"
         text = ("-H", "content-type: text/plain")
         assert curl(node, path, "-X", "PUT", "-d", "milk", *text)[0] == 204
         assert curl(others[0], path, "-X", "PUT", "-d", "bread", *text)[0] == 204
-        for one in cluster.nodes:
-            status, headers, body = curl(one, path, "-H", "accept: application/json")
+        for peer in cluster.nodes:
+            status, headers, body = curl(peer, path, "-H", "accept: application/json")
             assert status == 300
             assert len(json.loads(body)["siblings"]) == 2
         context = ("-H", f"X-Sadik-Context: {headers['x-sadik-context']}")
@@ -185,7 +186,7 @@ def test_siblings_are_seen_and_settled_through_any_node(cluster: Cluster) -> Non
     assert [curl(node, "/ready")[0] for node in cluster.nodes] == [200] * len(cluster)
 
 
-def test_every_node_explains_a_key_alike(cluster: Cluster) -> None:
+def test_every_node_gives_the_same_explanation_of_a_key(cluster: Cluster) -> None:
     """Each node names the same three replicas, whatever the size of the cluster."""
     cluster[0].command(b"SET", b"explained", b"value")
 
@@ -203,7 +204,7 @@ def test_every_node_explains_a_key_alike(cluster: Cluster) -> None:
 
 
 def test_keys_of_a_bucket_are_listed_over_the_cluster(cluster: Cluster) -> None:
-    """Through HTTP, page by page, each key once, by any node."""
+    """Any node lists each key once, through paginated HTTP requests."""
     keys = {f"key{number}" for number in range(60)}
     for number, key in enumerate(sorted(keys)):
         node = cluster[number % len(cluster)]
@@ -230,9 +231,9 @@ def test_bucket_properties_are_the_same_everywhere(cluster: Cluster) -> None:
         assert node.request("PUT", f"/v1/kv/single/{node.name}", body=b"x")[0] == 204
         (document,) = cluster[0].explain([node.name.encode()], b"single")
         assert [replica["state"] for replica in document["replicas"]].count("stored") == 1
-        assert [one.request("GET", f"/v1/kv/single/{node.name}")[0] for one in cluster.nodes] == [200] * len(
-            cluster
-        )
+        assert [peer.request("GET", f"/v1/kv/single/{node.name}")[0] for peer in cluster.nodes] == [
+            200
+        ] * len(cluster)
 
 
 # The Python client.
@@ -246,8 +247,8 @@ def forwarded(cluster: Cluster) -> float:
     return sum(node.metric("sadik_forwarded_operations_total", direction="out") for node in cluster.running())
 
 
-def test_python_client_asks_the_primaries(cluster: Cluster) -> None:
-    """It finds the cluster from one address, and no node has to pass anything on."""
+def test_python_client_routes_requests_to_the_primaries(cluster: Cluster) -> None:
+    """The client discovers the cluster from one address, and no node has to forward a request."""
 
     async def scenario() -> None:
         async with Client(addresses(cluster.nodes[:1]), bucket="direct") as client:
@@ -266,8 +267,8 @@ def test_python_client_asks_the_primaries(cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-def test_python_clients_contexts_settle_what_two_sessions_wrote(cluster: Cluster) -> None:
-    """A session replaces what it has seen, and what it has not seen stays beside it."""
+def test_python_client_contexts_resolve_concurrent_writes_of_two_sessions(cluster: Cluster) -> None:
+    """A write replaces the versions that its session has read; unseen versions remain as siblings."""
 
     async def scenario() -> None:
         async with Client(addresses(cluster.nodes), bucket="carts") as client:
@@ -304,7 +305,7 @@ class Writers:
 
     Attributes:
         done: Keys that were written and read.
-        unknown: Of which the client says that nobody knows.
+        unknown: Keys whose write the client reported as possibly applied.
     """
 
     stop: bool = False
@@ -337,7 +338,7 @@ class Writers:
                 await self._moved.wait()
 
 
-def test_python_client_outlives_the_death_of_a_node(tmp_path: Path) -> None:
+def test_python_client_survives_a_node_crash(tmp_path: Path) -> None:
     """Only requests in flight to the dead node have an unknown outcome. No acknowledged write is lost."""
 
     async def scenario(cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""``sadik demo`` as somebody tries it: look at the table, kill a node, see the others go on, press Ctrl-C."""
+"""``sadik demo`` as a new user tries it: read the table, kill a node, use the others, press Ctrl-C."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ SADIK = (sys.executable, "-m", "sadik.cli.main")
 START_S = 60
 
 
-def _ports_in_a_row() -> list[int]:
-    """Thirty free ports; none where a port among them is taken."""
+def _consecutive_ports() -> list[int]:
+    """Thirty consecutive free ports; empty if the free ports have a gap."""
     ports = free_ports(30)
     return ports if ports[-1] - ports[0] == 29 else []
 
 
 class Demo:
-    """The program in a process of its own, and the table that it has printed."""
+    """``sadik demo`` in a subprocess, and its output so far."""
 
     def __init__(self, directory: Path, *options: str) -> None:
-        # Room for three nodes, with nobody in between.
-        ports = wait_until(_ports_in_a_row, START_S, "thirty free ports in a row")
+        # Three nodes need a range of thirty ports that nothing else uses.
+        ports = wait_until(_consecutive_ports, START_S, "thirty free ports in a row")
         self.base_port = ports[0]
         command = [*SADIK, "demo", "--base-port", str(self.base_port), "--data", str(directory)]
         command += options
@@ -52,7 +52,7 @@ class Demo:
         self.text = ""
 
     def until(self, pattern: str) -> None:
-        """Read what it writes until that is among it."""
+        """Read the demo's output until it matches ``pattern``."""
         assert self.process.stdout is not None
         while not re.search(pattern, self.text):
             readable, _, _ = select.select([self.process.stdout], [], [], START_S)
@@ -67,7 +67,7 @@ class Demo:
         return [int(row[4]) for row in rows]
 
     def sadik(self, number: int, *arguments: str) -> Any:
-        """``sadik --json`` at a node."""
+        """Run ``sadik --json`` against a node."""
         address = f"127.0.0.1:{self.base_port + 10 * number + 1}"
         command = [*SADIK, "--node", address, "--json", *arguments]
         return json.loads(subprocess.run(command, capture_output=True, timeout=60, check=True).stdout)
@@ -78,7 +78,7 @@ class Demo:
 
 @pytest.fixture
 def demo(tmp_path: Path) -> Iterator[Demo]:
-    """Running, with its table."""
+    """A running demo that has printed its table."""
     demo = Demo(tmp_path / "demo")
     try:
         demo.until("Ctrl-C stops all nodes")
@@ -88,16 +88,16 @@ def demo(tmp_path: Path) -> Iterator[Demo]:
         demo.process.communicate()
 
 
-def runs(pid: int) -> bool:
-    """Whether a process is there and not just a zombie that nobody has waited for."""
+def is_running(pid: int) -> bool:
+    """Whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except FileNotFoundError:
         return False
 
 
-def test_demo_shows_a_cluster_that_outlives_a_node(demo: Demo) -> None:
-    """The demo reports a node's death, and serves on. The restarted node gets the writes that it missed."""
+def test_demo_cluster_survives_a_killed_node(demo: Demo) -> None:
+    """The demo reports the node's death and keeps serving. The restarted node gets the writes it missed."""
     pids = demo.pids()
     victim = Path(f"/proc/{pids[2]}/cmdline").read_text().split("\0")[:-1]
     assert demo.redis(0).set("before", "1")
@@ -108,10 +108,10 @@ def test_demo_shows_a_cluster_that_outlives_a_node(demo: Demo) -> None:
     assert demo.redis(1).get("before") == b"1"
     states = {member["node"]: member["state"] for member in demo.sadik(0, "members")["members"]}
     assert states["n1"] == states["n2"] == "alive" != states["n3"]
-    kept = [owner for number in range(2) for owner in demo.sadik(number, "hints")["owners"]]
-    assert sum(owner["hints"] for owner in kept if owner["owner"] == "n3") >= 200
+    hint_targets = [owner for number in range(2) for owner in demo.sadik(number, "hints")["owners"]]
+    assert sum(owner["hints"] for owner in hint_targets if owner["owner"] == "n3") >= 200
 
-    by_hand = subprocess.Popen(victim, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    restarted = subprocess.Popen(victim, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
 
         def is_back() -> bool:
@@ -125,12 +125,12 @@ def test_demo_shows_a_cluster_that_outlives_a_node(demo: Demo) -> None:
         assert [replica["state"] for replica in explained["replicas"]] == ["stored"] * 3
         assert demo.redis(2).get("meanwhile:199") == b"199"
     finally:
-        by_hand.terminate()
-        assert by_hand.wait(30) == 0
+        restarted.terminate()
+        assert restarted.wait(30) == 0
 
     demo.process.send_signal(signal.SIGINT)
     assert demo.process.wait(30) == 0
-    assert not [pid for pid in pids if runs(pid)]
+    assert not [pid for pid in pids if is_running(pid)]
 
 
 @needs("redis-cli")
@@ -155,14 +155,14 @@ def test_encrypted_demo_shows_how_to_reach_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(browser.program() is None, reason="no Chromium is installed")
-def test_sites_are_far_apart_and_the_dashboard_splits_them(tmp_path: Path) -> None:
+def test_demo_sites_have_latency_and_the_dashboard_can_isolate_one(tmp_path: Path) -> None:
     demo = Demo(tmp_path / "data", "--nodes", "3", "--sites", "3", "--far-ms", "200")
     try:
         demo.until("Dashboard")
         with demo.redis(0) as first, demo.redis(2) as third, browser.Browser(tmp_path) as page:
-            began_s = time.monotonic()
+            start_s = time.monotonic()
             assert all(first.set("k", number) for number in range(5))
-            assert 1 <= time.monotonic() - began_s < 2
+            assert 1 <= time.monotonic() - start_s < 2
             page.open(f"http://127.0.0.1:{demo.base_port + 1}/")
             says(page, "Isolate site3")
             click(page, "Isolate site3")

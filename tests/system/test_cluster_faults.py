@@ -1,7 +1,7 @@
-"""A cluster that is broken while it is written to: what it promises meanwhile, how soon it is whole again.
+"""Node failures under write load: the guarantees during the fault, and the time to converge afterwards.
 
-Each story has a short form, and one with the numbers of its bar (`make torture`). Nobody reads the keys that
-are compared in the end, so read repair mends none of them.
+Each scenario has a short form, and a full-size form that checks the target numbers (`make torture`). No
+client reads the keys that are compared at the end, so read repair fixes none of them.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ RETURN_S = 10.0
 SETTLE_S = 3.0
 """The other nodes may be slow for this long after a fault."""
 RATE = 1000.0
-"""Writes a second where the nodes are to start at the same time, on a machine of few cores."""
+"""Writes per second while nodes are starting, low enough for a machine with few cores."""
 NO_EXCHANGE = ("--exchange-interval-ms", "0")
-"""These options turn the exchange off, so that it cannot do the work of hints."""
+"""These options turn anti-entropy off, so that it cannot do the work of hinted handoff."""
 MAYBE = b"may have been applied"
 
 
-def whole(cluster: Cluster) -> None:
-    """All nodes run and see each other, whatever a test left behind."""
+def heal(cluster: Cluster) -> None:
+    """Resume or restart all nodes, and wait until they see each other, whatever a test left behind."""
     for node in cluster.nodes:
         if node.running:
             node.resume()
@@ -43,46 +43,49 @@ def whole(cluster: Cluster) -> None:
 
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes on which every test brings its own keys."""
+    """Three shared nodes; each test uses its own keys."""
     with Cluster.form(tmp_path_factory.mktemp("trio"), 3, options=NO_EXCHANGE) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def cluster(trio: Cluster) -> Iterator[Cluster]:
-    """The three nodes, whole before and after."""
-    whole(trio)
+    """The three nodes, healed before and after the test."""
+    heal(trio)
     yield trio
-    whole(trio)
+    heal(trio)
 
 
 def assert_only_in_flight(failed: list[Request], *, until_s: float, depth: int) -> None:
-    """Nothing failed but what had been sent before a node was gone, and each says that nobody knows of it."""
+    """Assert that only requests sent before ``until_s`` failed, each with an unknown outcome."""
     late = [request for request in failed if request.began_s > until_s]
     assert not late, f"{len(late)} requests failed that were sent later: {late[:3]}"
     certain = [request for request in failed if request.reply != LOST and MAYBE not in request.reply]
     assert not certain, f"refused instead of tried elsewhere: {certain[:3]}"
-    assert len(failed) <= depth, f"more failed than were in flight: {Counter(one.reply for one in failed)}"
+    assert len(failed) <= depth, (
+        f"more failed than were in flight: {Counter(failure.reply for failure in failed)}"
+    )
 
 
 def wait_equal(cluster: Cluster, keys: list[bytes], timeout_s: float = RETURN_S) -> float:
-    """Wait until no hint is left and the replicas of some keys are equal; returns the seconds."""
-    began_s = time.monotonic()
+    """Wait until all hints are delivered and the replicas of ``keys`` are equal. Returns the elapsed
+    seconds."""
+    start_s = time.monotonic()
     wait_until(lambda: cluster.hints() == 0, timeout_s, "all hints are delivered")
-    left_s = began_s + timeout_s - time.monotonic()
+    left_s = start_s + timeout_s - time.monotonic()
     wait_until(lambda: cluster.difference(keys) == "", left_s, "the replicas are equal")
-    return time.monotonic() - began_s
+    return time.monotonic() - start_s
 
 
 def repair_all(cluster: Cluster) -> int:
-    """Every node compares all that it has with the others; the number of keys that were repaired."""
+    """Run anti-entropy on every node until it finds no difference. Returns the number of repaired keys."""
     repaired = 0
 
     def compared(node: ClusterNode) -> bool:
         nonlocal repaired
         status = node.repair()
         repaired += status["keys_repaired"]
-        # A node that has just started builds its trees first, and compares as far as they are.
+        # A node that has just started must build its Merkle trees, and compares only those that are built.
         return not (status["partitions_unbuilt"] or status["errors"] or status["keys_compared"])
 
     for node in cluster.running():
@@ -91,7 +94,7 @@ def repair_all(cluster: Cluster) -> int:
 
 
 def assert_nothing_to_repair(cluster: Cluster) -> None:
-    """The replicas are equal already, in all that there is."""
+    """Assert that the replicas of all keys are already equal."""
     assert repair_all(cluster) == 0
 
 
@@ -114,12 +117,12 @@ def stored(node: ClusterNode) -> dict[bytes, int]:
 
 
 def differing_on_disk(cluster: Cluster) -> tuple[set[bytes], int]:
-    """Stop all, and read what each node has stored: keys that not all have alike, and the number of keys."""
+    """Stop all nodes and read their disks. Returns the keys that differ between nodes, and the key count."""
     for node in cluster.running():
         assert node.stop() == 0, node.log_tail()
-    held = [stored(node) for node in cluster.nodes]
-    keys = set().union(*held)
-    return {key for key in keys if len({one.get(key) for one in held}) > 1}, len(keys)
+    disks = [stored(node) for node in cluster.nodes]
+    keys = set().union(*disks)
+    return {key for key in keys if len({disk.get(key) for disk in disks}) > 1}, len(keys)
 
 
 # One node dies.
@@ -127,14 +130,14 @@ def differing_on_disk(cluster: Cluster) -> tuple[set[bytes], int]:
 
 @dataclass(frozen=True)
 class Death:
-    """kill -9 of a node under load, and its return.
+    """The outcome of a kill -9 of a node under load, and of its restart.
 
     Attributes:
-        load: Which has ended.
-        in_flight: Keys of requests that had been sent and not answered when the node was gone. Of these any
-            replica may have missed something, and no other one know of it: they are left to reads and to
-            exchange. There are at most ``in_flight_max``.
-        returned_s: When the node had its ready line again.
+        load: The finished load.
+        in_flight: Keys of requests that were in flight when the node died. Any replica may have missed such a
+            write without a hint for it, so they are left to read repair and anti-entropy. There are at most
+            ``in_flight_max``.
+        returned_s: When the restarted node logged its ready line.
     """
 
     load: Load
@@ -144,7 +147,7 @@ class Death:
 
 
 def kill_one_under_load(cluster: Cluster, prefix: bytes, count: int, *, depth: int) -> Death:
-    """The last node dies, and comes back after ``count`` keys."""
+    """Kill the last node, and restart it after ``count`` more writes."""
     victim = cluster[2]
     with Load(cluster.nodes, prefix, connections=2, depth=depth) as load:
         load.wait_for(500)
@@ -155,19 +158,19 @@ def kill_one_under_load(cluster: Cluster, prefix: bytes, count: int, *, depth: i
     assert_only_in_flight(load.failed(), until_s=dead_s, depth=6 * depth)
     assert cluster.hints() > 0
     victim.start()
-    # A reply that the kernel still brought may have been read a little later than the death.
+    # A reply that was already in the kernel's buffer may have been read shortly after the kill.
     in_flight = {
         request.key for request in load.requests if request.began_s <= dead_s and request.ended_s >= killed_s
     }
     return Death(load, in_flight, 6 * depth, time.monotonic())
 
 
-def test_death_of_one_of_three_fails_only_what_was_in_flight_and_hints_mend_it(cluster: Cluster) -> None:
+def test_killing_one_of_three_fails_only_requests_in_flight_and_hints_repair_it(cluster: Cluster) -> None:
     """Hints alone make the three replicas equal, within seconds of the node's return."""
     death = kill_one_under_load(cluster, b"killed", 5000, depth=4)
     keys = death.load.acknowledged()
     wait_equal(cluster, sample([key for key in keys if key not in death.in_flight], 300))
-    # Each of them may differ at two of the three pairs, and is counted there.
+    # Each key in flight may differ in two of the three replica pairs, and is counted for each.
     assert repair_all(cluster) <= 2 * death.in_flight_max
     for node in cluster.nodes:
         assert missing(node, sample(keys, 2000)) == []
@@ -177,10 +180,10 @@ def test_death_of_one_of_three_fails_only_what_was_in_flight_and_hints_mend_it(c
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_hundred_thousand_keys_written_while_one_is_away(
+def test_hundred_thousand_keys_written_while_one_node_is_down(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The bar: equal within ten seconds of the ready line, by every way to look at it."""
+    """The target: the replicas are equal within ten seconds of the ready line, by every kind of check."""
     with Cluster.form(tmp_path / "cluster", 3, options=NO_EXCHANGE) as cluster:
         death = kill_one_under_load(cluster, b"killed", 100_000, depth=64)
         keys = death.load.acknowledged()
@@ -206,7 +209,7 @@ def test_hundred_thousand_keys_written_while_one_is_away(
 @pytest.mark.torture
 @pytest.mark.timeout(900)
 def test_deaths_in_any_order_lose_nothing(tmp_path: Path) -> None:
-    """A node dies and comes back again and again, each time another one, and the load never pauses."""
+    """The nodes are killed and restarted in rotation, and the load never pauses."""
     with Cluster.form(tmp_path / "cluster", 3, options=NO_EXCHANGE) as cluster:
         with Load(cluster.nodes, b"again", connections=2, depth=8) as load:
             for number in range(12):
@@ -227,7 +230,7 @@ def test_deaths_in_any_order_lose_nothing(tmp_path: Path) -> None:
 
 
 def test_rolling_restart_fails_only_what_was_in_flight(cluster: Cluster) -> None:
-    """Each node in turn is stopped in order and started again, as for an upgrade, under load."""
+    """Each node in turn is stopped gracefully and started again, as for an upgrade, under load."""
     with Load(cluster.nodes, b"rolling", connections=2, depth=4, rate=RATE) as load:
         for node in cluster.nodes:
             load.wait_for(300)
@@ -245,13 +248,12 @@ def test_rolling_restart_fails_only_what_was_in_flight(cluster: Cluster) -> None
         assert missing(node, keys) == []
 
 
-# One node stands still.
+# One node is paused.
 
 
-def stop_one_under_load(cluster: Cluster, prefix: bytes, pause_s: float) -> tuple[Load, float, float, float]:
-    """SIGSTOP one node for ``pause_s``; the load, and when it began, when the node stood still, and when it
-    went on.
-    """
+def pause_one_under_load(cluster: Cluster, prefix: bytes, pause_s: float) -> tuple[Load, float, float, float]:
+    """SIGSTOP one node for ``pause_s``. Returns the load, and the times of its start, the pause and the
+    resume."""
     *others, victim = cluster.nodes
     began_s = time.monotonic()
     with Load(others, prefix, connections=4, depth=1, rate=500) as load:
@@ -265,11 +267,11 @@ def stop_one_under_load(cluster: Cluster, prefix: bytes, pause_s: float) -> tupl
     return load, began_s, paused_s, resumed_s
 
 
-def test_node_that_stands_still_slows_the_others_for_seconds_only(cluster: Cluster) -> None:
-    """Its links stay open and nothing answers on them: silence must be enough to route around it."""
-    load, began_s, paused_s, resumed_s = stop_one_under_load(cluster, b"stopped", SETTLE_S + 2)
+def test_paused_node_slows_the_others_for_only_a_few_seconds(cluster: Cluster) -> None:
+    """Its connections stay open but it does not respond. That must be enough to route around it."""
+    load, began_s, paused_s, resumed_s = pause_one_under_load(cluster, b"stopped", SETTLE_S + 2)
     normal_s = load.p99_s(began_s, paused_s)
-    # Twice the normal is the bar's; a busy machine's pauses are not the stopped node's.
+    # The target is twice the normal p99. The 50 ms minimum allows for stalls of a busy machine.
     assert load.p99_s(paused_s + SETTLE_S, resumed_s) < max(2 * normal_s, 0.05)
     assert_only_in_flight(load.failed(), until_s=paused_s + SETTLE_S, depth=100)
     keys = load.acknowledged()
@@ -281,21 +283,21 @@ def test_node_that_stands_still_slows_the_others_for_seconds_only(cluster: Clust
 @pytest.mark.torture
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("count", [3, 5])
-def test_node_that_stands_still_for_thirty_seconds(
+def test_node_that_is_paused_for_thirty_seconds(
     tmp_path: Path, count: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """This needs a machine that does nothing else. Of five nodes some pass requests to the silent one."""
+    """This needs an otherwise idle machine. With five nodes, some forward requests to the paused one."""
     with Cluster.form(tmp_path / "cluster", count, options=NO_EXCHANGE) as cluster:
-        load, began_s, paused_s, resumed_s = stop_one_under_load(cluster, b"stopped", 30)
+        load, began_s, paused_s, resumed_s = pause_one_under_load(cluster, b"stopped", 30)
         normal_s = load.p99_s(began_s, paused_s)
         meanwhile_s = load.p99_s(paused_s, paused_s + SETTLE_S)
         later_s = load.p99_s(paused_s + SETTLE_S, resumed_s)
         after_s = load.p99_s(resumed_s, time.monotonic())
         took_s = wait_equal(cluster, sample(load.acknowledged(), 300))
         with capsys.disabled():
-            figures = [f"{1000 * one:.1f}" for one in (normal_s, meanwhile_s, later_s, after_s)]
+            p99s_ms = [f"{1000 * p99_s:.1f}" for p99_s in (normal_s, meanwhile_s, later_s, after_s)]
             print(
-                f"\n{count} nodes: p99 in ms: normal, first 3 s, then, after it: {', '.join(figures)}; "
+                f"\n{count} nodes: p99 in ms: normal, first 3 s, then, after it: {', '.join(p99s_ms)}; "
                 f"{len(load.failed())} failed; equal {took_s:.1f} s after it went on"
             )
         assert_only_in_flight(load.failed(), until_s=paused_s + SETTLE_S, depth=100)
@@ -305,8 +307,8 @@ def test_node_that_stands_still_for_thirty_seconds(
 # Disks and zones.
 
 
-def test_wiped_directory_is_filled_by_exchange(tmp_path: Path) -> None:
-    """A node that has lost its disk comes back empty: nobody has hints for it, and nobody reads."""
+def test_wiped_directory_is_refilled_by_anti_entropy(tmp_path: Path) -> None:
+    """A node that has lost its disk restarts empty. No node has hints for it, and no read triggers repair."""
     interval_s = 4.0
     options = ("--exchange-interval-ms", str(int(1000 * interval_s)))
     with Cluster.form(tmp_path / "cluster", 3, options=options) as cluster:
@@ -314,17 +316,18 @@ def test_wiped_directory_is_filled_by_exchange(tmp_path: Path) -> None:
             load.wait_for(5000)
         keys = load.acknowledged()
         victim = cluster[2]
-        # A write that is still on its way would become a hint.
+        # A write that is still in flight would become a hint.
         wait_until(lambda: victim.document("GET", "/v1/status")["keys"] >= len(keys), 30, "it has all keys")
         victim.kill()
         victim.wipe()
         victim.start()
         cluster.wait_ready()
-        # A cycle is jittered by a quarter, and the trees of the others may have just begun.
+        # The anti-entropy interval has 25 % jitter, and the others may have just started to build their
+        # trees.
         wait_until(lambda: victim.document("GET", "/v1/status")["keys"] >= len(keys), 30, "all keys are back")
 
         def repaired() -> float:
-            # The node that has begun a comparison counts its keys, and any node may begin one.
+            # The node that initiates an exchange counts the repaired keys, and any node may initiate one.
             return sum(node.metric("sadik_exchange_keys_repaired_total") for node in cluster.nodes)
 
         wait_until(lambda: repaired() >= len(keys), 30, "exchanges have counted all keys")
@@ -338,7 +341,7 @@ def test_wiped_directory_is_filled_by_exchange(tmp_path: Path) -> None:
 @pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_wiped_directory_of_hundred_thousand_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The bar: one cycle of thirty seconds."""
+    """The target: one anti-entropy cycle of thirty seconds."""
     with Cluster.form(tmp_path / "cluster", 3, options=("--exchange-interval-ms", "30000")) as cluster:
         with Load(cluster.nodes, b"wiped", depth=64) as load:
             load.wait_for(100_000, 300)
@@ -348,7 +351,7 @@ def test_wiped_directory_of_hundred_thousand_keys(tmp_path: Path, capsys: pytest
         victim.wipe()
         victim.start()
         returned_s = time.monotonic()
-        # A cycle begins within 37.5 s, as it is jittered, and then takes its time.
+        # With jitter, a cycle starts within 37.5 s, and then needs time to run.
         wait_until(lambda: victim.document("GET", "/v1/status")["keys"] >= len(keys), 60, "all keys are back")
         took_s = time.monotonic() - returned_s
         wait_until(lambda: cluster.difference(sample(keys, 1000)) == "", 30, "the replicas are equal")
@@ -359,7 +362,7 @@ def test_wiped_directory_of_hundred_thousand_keys(tmp_path: Path, capsys: pytest
             print(f"\n{count} keys are back {took_s:.1f} s after the start of the empty node")
 
 
-def five(tmp_path: Path) -> Cluster:
+def five_nodes_in_two_zones(tmp_path: Path) -> Cluster:
     """Five nodes: n1, n3 and n5 in the east, n2 and n4 in the west."""
     return Cluster.form(tmp_path / "cluster", 5, zones=("east", "west"), options=NO_EXCHANGE)
 
@@ -373,12 +376,13 @@ def zone_dies_under_load(
     rate: float = 0.0,
     report: Callable[[str], None] = lambda text: None,
 ) -> None:
-    """Every node of a zone is killed while the others are written to, and comes back."""
+    """Kill every node of a zone while the others take writes, and then restart the zone."""
     lost = [node for node in cluster.nodes if node.zone == zone]
-    left = [node for node in cluster.nodes if node.zone != zone]
-    # Even processes that are killed together close their links in turn. Each loss can fail what is in flight.
-    in_flight = len(lost) * len(left) * 2 * depth
-    with Load(left, zone.encode(), connections=2, depth=depth, rate=rate) as load:
+    survivors = [node for node in cluster.nodes if node.zone != zone]
+    # Even processes killed together close their connections one by one. Each loss can fail requests in
+    # flight.
+    in_flight = len(lost) * len(survivors) * 2 * depth
+    with Load(survivors, zone.encode(), connections=2, depth=depth, rate=rate) as load:
         load.wait_for(300)
         for node in lost:
             node.pause()
@@ -386,12 +390,12 @@ def zone_dies_under_load(
             node.kill()
         dead_s = time.monotonic()
         load.wait_for(count, 300)
-        sloppy = sum(node.metric("sadik_sloppy_writes_total") for node in left)
+        sloppy = sum(node.metric("sadik_sloppy_writes_total") for node in survivors)
     assert_only_in_flight(load.failed(), until_s=dead_s, depth=in_flight)
     assert sloppy > 0
     keys = load.acknowledged()
-    for node in left:
-        # The writes that fallbacks took are readable, too.
+    for node in survivors:
+        # The writes that fallbacks accepted are readable, too.
         assert missing(node, sample(keys, 1000)) == []
     cluster.start()
     returned_s = time.monotonic()
@@ -411,9 +415,10 @@ def zone_dies_under_load(
 
 
 @pytest.mark.timeout(180)
-def test_zone_that_dies_stops_no_write_and_is_repaired(tmp_path: Path) -> None:
-    """Replicas span both zones, so each key outlives three of five nodes, and fallbacks make up the W."""
-    with five(tmp_path) as cluster:
+def test_zone_outage_stops_no_writes_and_is_repaired(tmp_path: Path) -> None:
+    """Replicas span both zones, so each key survives the loss of three of five nodes, and fallbacks meet
+    W."""
+    with five_nodes_in_two_zones(tmp_path) as cluster:
         zone_of = {node.name: node.zone for node in cluster.nodes}
         for partition, owners in enumerate(cluster.assignment()):
             assert {zone_of[owner] for owner in owners} == {"east", "west"}, f"{partition}: {owners}"
@@ -423,12 +428,12 @@ def test_zone_that_dies_stops_no_write_and_is_repaired(tmp_path: Path) -> None:
 @pytest.mark.torture
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("zone", ["east", "west"])
-def test_zone_that_dies_for_long(tmp_path: Path, zone: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_long_zone_outage(tmp_path: Path, zone: str, capsys: pytest.CaptureFixture[str]) -> None:
     """The cluster survives the loss of either zone, with many keys."""
 
     def report(text: str) -> None:
         with capsys.disabled():
             print(f"\n{text}")
 
-    with five(tmp_path) as cluster:
+    with five_nodes_in_two_zones(tmp_path) as cluster:
         zone_dies_under_load(cluster, zone, 50_000, depth=32, report=report)

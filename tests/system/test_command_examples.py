@@ -1,4 +1,4 @@
-"""The benchmark of all commands leaves none out, and each of its requests finds work to do."""
+"""The all-commands benchmark covers every command, and none of its requests is a no-op."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from benchmarks.compare.command_examples import (
 from tests.system.apps.conftest import one_node, real_redis
 
 REQUESTS = 12
-"""On one key. No collection has so many elements at first, so a pop must bring its own."""
+"""Requests on one key. No collection starts with this many elements, so a pop example must add its own."""
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def test_every_command_with_keys_has_an_example(ours):
     assert without_example(commands | {"NEW": True}) == ["NEW"]
 
 
-def test_no_command_counts_twice():
+def test_example_names_are_unique():
     assert len({example.name for example in EXAMPLES}) == len(EXAMPLES)
 
 
@@ -55,7 +55,7 @@ def replies_of(example, port, prefix, is_redis):
 
 
 @pytest.mark.parametrize("side", ["ours", "theirs"])
-def test_every_example_finds_work(request, side):
+def test_no_example_is_a_no_op(request, side):
     port, is_redis, faults = request.getfixturevalue(side), side == "theirs", {}
     commands = commands_of(port)
     load_scripts(port)
@@ -67,7 +67,7 @@ def test_every_example_finds_work(request, side):
         except redis.ResponseError as error:
             faults[example.line] = error
             continue
-        idle = [None, [], [None], b"", b"none", *([] if example.may_be_zero else [0])]
-        if number < len(EXAMPLES) and any(reply in idle for reply in replies):
+        no_op_replies = [None, [], [None], b"", b"none", *([] if example.may_be_zero else [0])]
+        if number < len(EXAMPLES) and any(reply in no_op_replies for reply in replies):
             faults[example.line] = replies
     assert faults == {}

@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, over real nodes: seen, typed into, and never complained of."""
+"""The dashboard in a real browser, against real nodes. The browser must log no errors."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ SECRET = "correct horse – battery ståple"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.form(tmp_path_factory.mktemp("cluster"), 3, options=("--partitions", "64")) as made:
-        yield made
+    with Cluster.form(tmp_path_factory.mktemp("cluster"), 3, options=("--partitions", "64")) as formed:
+        yield formed
 
 
 @pytest.fixture(scope="module")
 def sites(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Two sites of two nodes. The last test that uses them kills a site."""
     directory = tmp_path_factory.mktemp("sites")
-    with Cluster.form(directory, 4, zones=("ams", "fra"), options=("--partitions", "64")) as made:
-        yield made
+    with Cluster.form(directory, 4, zones=("ams", "fra"), options=("--partitions", "64")) as formed:
+        yield formed
 
 
 @pytest.fixture
@@ -48,17 +48,19 @@ def servers() -> Iterator[ExitStack]:
 
 @pytest.fixture
 def page(tmp_path: Path, servers: ExitStack) -> Iterator[Browser]:
-    """A browser that must not complain: of errors, of what its policy forbids, of what is not there."""
+    """A browser that must log no script errors, Content Security Policy violations or missing resources."""
     directory = tmp_path / "browser"
     directory.mkdir()
-    with Browser(directory) as made:
-        made.size(1280, 900)
-        yield made
-        made.run("0")
-        assert made.complaints == []
+    with Browser(directory) as tab:
+        tab.size(1280, 900)
+        yield tab
+        tab.run("0")
+        assert tab.complaints == []
 
 
-def test_any_node_shows_all_and_names_the_one_that_is_down(cluster: Cluster, page: Browser) -> None:
+def test_any_node_shows_the_whole_cluster_and_names_a_node_that_is_down(
+    cluster: Cluster, page: Browser
+) -> None:
     """The page begins with the problem, and drops it when the node is back."""
     page.open(address(cluster[1]))
     says(page, "The cluster is healthy.")
@@ -95,8 +97,8 @@ def test_errors_of_clients_are_shown_with_their_cause(cluster: Cluster, page: Br
     assert cluster[0].command(b"DEL", b"text") == b":1"
 
 
-def test_last_hour_outlives_the_page_and_the_node_that_it_is_of(cluster: Cluster, page: Browser) -> None:
-    """Another node shows it, with what happened; and its figures can be read by keyboard."""
+def test_history_survives_a_page_load_and_a_node_restart(cluster: Cluster, page: Browser) -> None:
+    """Another node shows the last hour with its events, and the values can be read by keyboard."""
     wait_until(lambda: "down" in json.dumps(cluster[0].document("GET", "/v1/history")["marks"]), 60, "a mark")
     page.open(address(cluster[1]))
     says(page, "Last 10 minutes")
@@ -108,7 +110,7 @@ def test_last_hour_outlives_the_page_and_the_node_that_it_is_of(cluster: Cluster
     assert "requests per second" in page.run("document.querySelector('.hour input').ariaValueText")
 
 
-# Gives the page an hour with many events and a wide range of latencies, and a total of 1 for each figure.
+# Mocks an hour with many events and a wide range of latencies, and a total of 1 for each statistic.
 CROWDED = """{
   const real = fetch;
   window.fetch = async (path, options) => {
@@ -135,14 +137,14 @@ TOUCHING = """[...document.querySelectorAll(".hour text, .requests .note, .minut
   }).map((other) => [one.textContent, other.textContent]))"""
 
 
-def test_a_crowded_page_keeps_its_labels_apart_and_its_singulars(cluster: Cluster, page: Browser) -> None:
+def test_a_crowded_page_keeps_labels_apart_and_uses_singular_forms(cluster: Cluster, page: Browser) -> None:
     page.call("Page.enable")
     page.call("Page.addScriptToEvaluateOnNewDocument", source=CROWDED)
     page.open(address(cluster[0]))
     says(page, "storage-1 down", ".hour")
-    figures = " ".join(page.text(".figures").split())
-    assert "1 key with 2 values" in figures
-    assert "1 request in the last minute" in figures
+    statistics = " ".join(page.text(".figures").split())
+    assert "1 key with 2 values" in statistics
+    assert "1 request in the last minute" in statistics
     for width in (1200, 800, 360):
         page.size(width, 800, phone=width == 360)
         page.run("new Promise(requestAnimationFrame)")
@@ -153,7 +155,7 @@ def test_a_crowded_page_keeps_its_labels_apart_and_its_singulars(cluster: Cluste
 
 
 def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, page: Browser) -> None:
-    """Markup in keys and values stays text; a value that comes meanwhile is not lost."""
+    """Markup in keys and values is escaped, and a concurrent write is not lost."""
     key = f"/v1/kv/0/{''.join(f'%{byte:02X}' for byte in MARKUP.encode())}"
     for value in (b"one", MARKUP.encode()):
         assert cluster[0].request("PUT", key, body=value, headers={"X-Sadik-Meta-by": "ann"})[0] == 204
@@ -166,7 +168,7 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     assert page.run("document.querySelector('main pre').innerText") == MARKUP
     assert page.run("document.querySelectorAll('main img, main b').length") == 0
     assert page.text(".versions").count("stored") == 3
-    # Somebody writes while the page is looked at.
+    # Another client writes while the page is open.
     assert cluster[1].request("PUT", key, body=b"late")[0] == 204
     page.run("document.querySelectorAll('.siblings button')[1].focus()")
     page.press("Enter", 13)
@@ -182,7 +184,7 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     assert page.run("document.title") != "caught"
 
 
-def test_keys_are_shown_as_what_they_are(cluster: Cluster, page: Browser) -> None:
+def test_keys_are_rendered_according_to_their_type(cluster: Cluster, page: Browser) -> None:
     """Counters, collections, numbers, pictures, and keys that are not text."""
     for command in (
         (b"INCRBY", b"hits", b"5"),
@@ -205,7 +207,7 @@ def test_keys_are_shown_as_what_they_are(cluster: Cluster, page: Browser) -> Non
         page.open(address(cluster[0], f"#/keys/0/{key}"))
         for text in expected:
             says(page, text)
-    # What is not there is an error of the browser's log, and none of the page.
+    # The browser logs the HTTP error statuses, but they are not errors of the page.
     assert all(
         "404" in complaint or "409" in complaint or "406" in complaint for complaint in page.complaints
     )
@@ -252,12 +254,12 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     click(page, "Delete permanently")
     says(page, "Key deleted.")
     assert cluster[1].command(b"EXISTS", b"bob") == b":0"
-    # The read of a deleted key is an error of the browser's log, and none of the page.
+    # The browser logs the 404 of the deleted key, but it is not an error of the page.
     assert all("404" in complaint for complaint in page.complaints)
     page.complaints.clear()
 
 
-def test_layout_is_changed_with_its_plan_in_view(cluster: Cluster, page: Browser) -> None:
+def test_layout_change_is_planned_and_committed_from_the_page(cluster: Cluster, page: Browser) -> None:
     """A fourth node is added, step by step, and has its share at the end."""
     page.open(address(cluster[0], "#/layout"))
     says(page, "Nothing is planned.")
@@ -280,9 +282,11 @@ def test_layout_is_changed_with_its_plan_in_view(cluster: Cluster, page: Browser
 
 
 def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: ExitStack) -> None:
-    own = servers.enter_context(Cluster.form(tmp_path / "ring", 2, options=("--partitions", "16")))
-    own[0].document("POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5})
-    page.open(address(own[0], "#/layout"))
+    two_nodes = servers.enter_context(Cluster.form(tmp_path / "ring", 2, options=("--partitions", "16")))
+    two_nodes[0].document(
+        "POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5}
+    )
+    page.open(address(two_nodes[0], "#/layout"))
     says(page, "Change the placement to tokens with 5 vnodes")
     says(page, "Probability of data loss with 2 dead nodes: 100 %")
     click(page, "Commit layout 3")
@@ -292,8 +296,8 @@ def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: Ex
     assert "Site" not in page.text(".legend")
 
 
-def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, page: Browser) -> None:
-    """Contrast of all text (WCAG AA), and nobody scrolls sideways."""
+def test_pages_are_readable_in_dark_mode_and_on_a_phone(cluster: Cluster, page: Browser) -> None:
+    """All text meets the WCAG AA contrast ratio, and no page scrolls horizontally."""
     for value in (b"one", b"two"):
         assert cluster[0].request("PUT", "/v1/kv/0/contrast", body=value)[0] == 204
     for path, shown in (("#/", "Stale reads"), ("#/keys/0/contrast", "2 siblings"), ("#/layout", "Capacity")):
@@ -341,10 +345,10 @@ def test_rings_show_sites_and_dead_nodes(sites: Cluster, page: Browser) -> None:
     assert legends() == healthy
 
 
-def test_sites_are_told_apart(sites: Cluster, page: Browser) -> None:
-    """Nodes stand by site, with the way to the others; a bucket and a key say what each site has."""
-    wanted = json.dumps({"n": {"ams": 2, "fra": 1}, "r": "local", "w": "each"}).encode()
-    assert sites[0].request("PUT", "/v1/buckets/carts", body=wanted)[0] == 200
+def test_nodes_buckets_and_keys_are_shown_by_site(sites: Cluster, page: Browser) -> None:
+    """Nodes are grouped by site, with cross-site RTTs. Buckets and keys show their replicas per site."""
+    properties = json.dumps({"n": {"ams": 2, "fra": 1}, "r": "local", "w": "each"}).encode()
+    assert sites[0].request("PUT", "/v1/buckets/carts", body=properties)[0] == 200
     assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204
     page.open(address(sites[0]))
     says(page, "RTT to fra", ".nodes")
@@ -374,8 +378,8 @@ def test_sites_are_told_apart(sites: Cluster, page: Browser) -> None:
     says(page, "0 of 2 up", ".sites")
 
 
-def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:
-    """No markup from text, no script in the page, nothing from elsewhere, should a script slip."""
+def test_content_security_policy_is_enforced(cluster: Cluster, page: Browser) -> None:
+    """Even an injected script cannot set innerHTML, add inline styles or fetch from another origin."""
     page.open(address(cluster[0]))
     says(page, "Nodes")
     refused = "(() => { try { document.body.innerHTML = '<p>'; return false } catch { return true } })()"
@@ -392,16 +396,18 @@ def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:
     page.complaints.clear()
 
 
-def test_log_in_is_asked_for_once_and_kept_for_the_tab(
+def test_login_is_requested_once_and_kept_for_the_tab(
     tmp_path: Path, page: Browser, servers: ExitStack
 ) -> None:
-    """A wrong secret is told so; a new look at the page needs none; a user sees what they may."""
+    """A wrong secret is rejected, a reload needs no new login, and a user is limited by their permissions."""
     secret = tmp_path / "secret"
     secret.write_text(SECRET)
     operator = {"Authorization": f"Basic {base64.b64encode(f':{SECRET}'.encode()).decode()}"}
-    alone = servers.enter_context(Cluster(tmp_path / "cluster", 1, options=("--secret-file", str(secret))))
-    alone.start()
-    page.open(address(alone[0]))
+    single_node = servers.enter_context(
+        Cluster(tmp_path / "cluster", 1, options=("--secret-file", str(secret)))
+    )
+    single_node.start()
+    page.open(address(single_node[0]))
     for given, then in (("wrong", "!document.getElementById('secret-refused').hidden"), (SECRET, "true")):
         page.wait("document.getElementById('secret')?.open")
         page.type(given)
@@ -410,16 +416,18 @@ def test_log_in_is_asked_for_once_and_kept_for_the_tab(
     says(page, "The cluster is healthy.")
     page.open("about:blank")
     page.wait("document.URL === 'about:blank'")
-    page.open(address(alone[0]))
+    page.open(address(single_node[0]))
     says(page, "The cluster is healthy.")
     assert not page.run("document.getElementById('secret').open")
     assert page.run("localStorage.length + document.cookie.length") == 0
 
     ann = {"action": "add", "name": "ann", "password": "her own password", "read": ["0"]}
     headers = {**operator, "Content-Type": "application/json"}
-    assert alone[0].request("POST", "/v1/users", body=json.dumps(ann).encode(), headers=headers)[0] == 200
+    assert (
+        single_node[0].request("POST", "/v1/users", body=json.dumps(ann).encode(), headers=headers)[0] == 200
+    )
     for value in (b"one", b"two"):
-        assert alone[0].request("PUT", "/v1/kv/0/tea", body=value, headers=operator)[0] == 204
+        assert single_node[0].request("PUT", "/v1/kv/0/tea", body=value, headers=operator)[0] == 204
     click(page, "Log out")
     page.wait("document.getElementById('secret')?.open && !sessionStorage.length")
     page.run("document.querySelector('[name=user]').focus()")
@@ -428,7 +436,7 @@ def test_log_in_is_asked_for_once_and_kept_for_the_tab(
     page.type("her own password")
     page.press("Enter", 13)
     says(page, "user 'ann' may not read all buckets")
-    page.open(address(alone[0], "#/keys/0/tea"))
+    page.open(address(single_node[0], "#/keys/0/tea"))
     says(page, "2 siblings")
     click(page, "Keep this")
     says(page, "user 'ann' may not write bucket '0'")

@@ -1,4 +1,4 @@
-"""Real nodes on the engine of another package."""
+"""Real nodes with a storage engine from a plugin package."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ SQLITE = ["--engine", "sqlite"]
 
 
 @pytest.fixture(autouse=True)
-def _guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    points = {"sqlite": "docs.example.sadik_example.engine:SqliteEngine", "broken": "nowhere:Engine"}
-    with installed(tmp_path_factory.mktemp("guests"), {"sadik.engines": points}):
+def _plugins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    entry_points = {"sqlite": "docs.example.sadik_example.engine:SqliteEngine", "broken": "nowhere:Engine"}
+    with installed(tmp_path_factory.mktemp("guests"), {"sadik.engines": entry_points}):
         yield
 
 
 def refusal(directory: Path, engine: str) -> str:
     ports = [word for port in ("--resp", "--http", "--peer") for word in (port, "127.0.0.1:0")]
     command = [sys.executable, "-m", "sadik.cli.node", "--data", str(directory), "--engine", engine, *ports]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert ended.returncode != 0
-    assert "Traceback" not in ended.stderr
-    return ended.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode != 0
+    assert "Traceback" not in result.stderr
+    return result.stderr
 
 
 @pytest.mark.torture
@@ -57,11 +57,11 @@ def test_busy_cluster_survives_kills_and_is_backed_up_and_restored(tmp_path: Pat
         wait_until(lambda: writer.acknowledged > 1000, 30, "the writer is at work")
         acknowledged = writer.acknowledged
         try:
-            done = sadik(cluster[0], "backup", backup)
+            report = sadik(cluster[0], "backup", backup)
         finally:
             writer.is_over = True
             writer.join(30)
-        assert done["same_disk"] == [str(node.directory) for node in cluster.nodes]
+        assert report["same_disk"] == [str(node.directory) for node in cluster.nodes]
         assert sadik(cluster[0], "verify", backup)["sound"]
         wait_until(lambda: not list(cluster.directory.glob("*/CHECKPOINTS/*")), 30, "the copies are deleted")
     with Cluster.form(tmp_path / "target", 1, options=[*SQLITE, *options(2)]) as target:

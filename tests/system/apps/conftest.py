@@ -1,4 +1,4 @@
-"""The servers for applications: a node, two clusters, and Redis, which shows that a test is right."""
+"""Servers for the application tests: one node, two clusters, and Redis, which validates the tests."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def three_nodes(directory: Path) -> Iterator[int]:
 
 @contextmanager
 def large_cluster(directory: Path) -> Iterator[Cluster]:
-    """Five nodes of two processes each, whose database 0 is together."""
+    """Five nodes of two processes each. Database 0 is a single-partition (``together``) bucket."""
     with Cluster.form(directory, 5, options=processes.options(2)) as cluster:
         wait_until(
             lambda: (
@@ -76,7 +76,8 @@ def real_redis(directory: Path) -> Iterator[int]:
 
 @pytest.fixture(autouse=True)
 def log_level() -> Iterator[None]:
-    """Celery sets that of the whole process, in which other tests look for warnings."""
+    """Restore the root log level. Celery changes it for the whole process, and other tests check for
+    warnings."""
     logger = logging.getLogger()
     level = logger.level
     yield
@@ -93,7 +94,7 @@ def log_level() -> Iterator[None]:
     ],
 )
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """The port that all applications of a module use, each with a database of its own."""
+    """The port that all applications of a module use, each with its own database."""
     serve: Callable[[Path], AbstractContextManager[int]] = request.param
     with serve(tmp_path_factory.mktemp("apps")) as port:
         yield port
@@ -101,7 +102,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def port(server: int) -> int:
-    """The server, empty."""
+    """The port of the server, after FLUSHALL."""
     with redis.Redis(HOST, server) as client:
         client.flushall()
     return server
@@ -115,7 +116,7 @@ def url(port: int) -> str:
 
 @pytest.fixture(scope="session")
 def configured_django() -> None:
-    """Django with settings, which a process can have once."""
+    """Configure Django's settings, which is possible only once per process."""
     import django
     from django.conf import settings
 

@@ -1,4 +1,4 @@
-"""Applications that run in programs of their own, and the libraries that are fetched for them."""
+"""Helpers to run applications as subprocesses, and to install their libraries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 TIMEOUT_S = 60
-BACKLOG_PATIENCE_S = 180
+BACKLOG_TIMEOUT_S = 180
 PROGRAMS = Path(__file__).with_name("queue_programs")
 
 
@@ -33,7 +33,7 @@ def fetch_package(requirement, directory):
 
 
 class Program:
-    """A process that takes the numbers of jobs, or gives them, one on each line."""
+    """A process that reads or prints job numbers, one per line."""
 
     def __init__(self, process):
         self._process, self._lines = process, queue.Queue()
@@ -52,13 +52,13 @@ class Program:
 
 
 def output_of(*command, **environment):
-    """Run a program to its end, and return the JSON document that it prints. It must report no error."""
+    """Run a program to completion, and return the JSON document that it prints. It must exit with 0."""
     result = subprocess.run(
         list(map(str, command)),
         capture_output=True,
         env=os.environ | environment,
         text=True,
-        timeout=BACKLOG_PATIENCE_S,
+        timeout=BACKLOG_TIMEOUT_S,
         check=False,
     )
     assert result.returncode == 0, result.stderr[-2000:]

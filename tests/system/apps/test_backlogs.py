@@ -1,7 +1,7 @@
 """Job queues with a backlog, on servers with default settings.
 
-A queue takes all jobs that are due in one script. If a limit stops this script, it stops every later call,
-too, and the queue stands still for good.
+A queue moves all due jobs in one script. If a limit aborts this script, it aborts every later call too, and
+the queue is stuck permanently.
 """
 
 from __future__ import annotations
@@ -34,30 +34,30 @@ def client(port):
 
 
 @pytest.fixture
-def bullmq_story(bullmq, port):
+def bullmq_scenario(bullmq, port):
     return lambda name: output_of("node", bullmq / "bullmq_backlog.js", port, name, JOBS)
 
 
 @needs("npm")
-def test_bullmq_keeps_all_jobs_of_two_producers(bullmq_story):
-    assert bullmq_story("producers") == {"different": 2 * JOBS, "left": {"waiting": JOBS, "delayed": JOBS}}
+def test_bullmq_keeps_all_jobs_of_two_producers(bullmq_scenario):
+    assert bullmq_scenario("producers") == {"different": 2 * JOBS, "left": {"waiting": JOBS, "delayed": JOBS}}
 
 
 @needs("npm")
-def test_bullmq_runs_delayed_jobs_that_are_all_due(bullmq_story):
+def test_bullmq_runs_delayed_jobs_that_are_all_due(bullmq_scenario):
     expected = {"due": JOBS, "runs": JOBS, "different": JOBS, "left": {"completed": JOBS}}
-    assert bullmq_story("delayed") == expected
+    assert bullmq_scenario("delayed") == expected
 
 
 @needs("npm")
-def test_bullmq_cleans_completed_and_waiting_jobs(bullmq_story, client):
-    assert bullmq_story("clean") == {"cleaned": [JOBS, JOBS], "left": {}}
+def test_bullmq_cleans_completed_and_waiting_jobs(bullmq_scenario, client):
+    assert bullmq_scenario("clean") == {"cleaned": [JOBS, JOBS], "left": {}}
     assert client.keys("bull:shop:[0-9]*") == []
 
 
 @needs("npm")
-def test_bullmq_obliterates_completed_waiting_and_delayed_jobs(bullmq_story, client):
-    assert bullmq_story("obliterate") == {"left": {}}
+def test_bullmq_obliterates_completed_waiting_and_delayed_jobs(bullmq_scenario, client):
+    assert bullmq_scenario("obliterate") == {"left": {}}
     assert client.keys("*") == []
 
 
@@ -66,7 +66,7 @@ def test_bullmq_obliterates_completed_waiting_and_delayed_jobs(bullmq_story, cli
 
 @needs_package("dramatiq")
 @pytest.mark.parametrize("delay_ms", [None, 1], ids=["waiting", "delayed"])
-def test_dramatiq_works_off_its_messages(url, client, delay_ms):
+def test_dramatiq_drains_its_backlog(url, client, delay_ms):
     """A worker fetches a few waiting messages at a time, but all delayed ones at once."""
     import dramatiq
     from dramatiq.brokers.redis import RedisBroker
@@ -107,7 +107,7 @@ MOVE_DUE = """
         end
     end
     return due"""
-"""Moves all due jobs to the list, a hundred in a command, and pushes one signal for each job."""
+"""Moves all due jobs to the list, 100 per command, and pushes one signal for each job."""
 RESERVE = """
     local ready, reserved, signals = unpack(KEYS)
     local text = redis.call('LPOP', ready)
@@ -118,7 +118,7 @@ RESERVE = """
     redis.call('ZADD', reserved, ARGV[1], text)
     redis.call('LPOP', signals)
     return text"""
-"""Takes the next job, counts the attempt, and keeps the job until its worker is done or its time is over."""
+"""Pops the next job, counts the attempt, and reserves the job until its worker finishes or times out."""
 
 
 @pytest.mark.parametrize("source", [DELAYED, RESERVED], ids=["delayed", "abandoned"])
@@ -142,10 +142,10 @@ def test_a_queue_like_laravels_moves_all_due_jobs(client, source):
     with ThreadPoolExecutor(3) as workers:
         moved, jobs = zip(*workers.map(work, range(3)), strict=True)
     assert sorted(moved) == [0, 0, JOBS]
-    orders = [[one["id"] for one in own] for own in jobs]
+    orders = [[record["id"] for record in worker_jobs] for worker_jobs in jobs]
     assert all(order == sorted(order) for order in orders)
     assert sorted(number for order in orders for number in order) == list(range(JOBS))
-    assert {one["attempts"] for own in jobs for one in own} == {1}
+    assert {record["attempts"] for worker_jobs in jobs for record in worker_jobs} == {1}
     assert client.zrange(source, 0, -1) == [job(-1)]
     assert client.keys("*") == [source]
 
@@ -155,8 +155,8 @@ def test_a_queue_like_laravels_moves_all_due_jobs(client, source):
 
 @pytest.fixture(scope="session")
 def celery_path(tmp_path_factory):
-    """Gives the PYTHONPATH for a version of Celery. Any but the installed one is fetched, once."""
-    installed = (one.version for one in metadata.distributions(name="celery"))
+    """A function that returns the PYTHONPATH for a Celery version, which it installs once if necessary."""
+    installed = (distribution.version for distribution in metadata.distributions(name="celery"))
     paths = dict.fromkeys(installed, "")
 
     def path_of(version):

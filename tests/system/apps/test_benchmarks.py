@@ -1,4 +1,4 @@
-"""Programs that measure servers: every operation of theirs must succeed."""
+"""Benchmark tools: each of their operations must succeed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ YCSB = Path(__file__).parents[3] / "benchmarks" / "load" / "ycsb"
 
 @needs("redis-benchmark")
 @pytest.mark.parametrize("depth", [1, 16])
-def test_redis_benchmark_runs_whole(port: int, depth: int) -> None:
+def test_redis_benchmark_completes_without_errors(port: int, depth: int) -> None:
     """redis-benchmark would exit with 1 at the first error."""
     command = ["redis-benchmark", "-h", HOST, "-p", str(port), "-q", "-n", "800", "-P", str(depth)]
     result = subprocess.run(
@@ -32,7 +32,7 @@ def test_redis_benchmark_runs_whole(port: int, depth: int) -> None:
 
 @pytest.fixture(scope="module")
 def ycsb(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The program, built; its modules are fetched first."""
+    """Build the YCSB binary, which first downloads its Go modules."""
     program = tmp_path_factory.mktemp("ycsb") / "ycsb"
     subprocess.run(["go", "build", "-o", str(program), "."], cwd=YCSB, check=True, timeout=500)
     return program

@@ -9,13 +9,13 @@ import pytest
 
 from tests.system.apps.conftest import HOST, needs_package
 
-# Warnings of packages of others are theirs.
+# Ignore the warnings of third-party packages.
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 
 @needs_package("django")
 def test_django_cache(configured_django: None, url: str) -> None:
-    """Django's own Redis backend works: versions, counters, many keys at once, and times to live."""
+    """Django's own Redis backend works: versions, counters, multi-key operations and TTLs."""
     from django.core.cache.backends.redis import RedisCache
 
     cache = RedisCache(url, {"KEY_PREFIX": "site", "TIMEOUT": 300})
@@ -50,7 +50,7 @@ def test_django_cache(configured_django: None, url: str) -> None:
 
 @needs_package("django_redis")
 def test_django_redis(configured_django: None, url: str) -> None:
-    """The extensions of django-redis work: patterns, times, locks and collections."""
+    """The extensions of django-redis work: patterns, TTLs, locks and collections."""
     from django_redis.cache import RedisCache
 
     cache = RedisCache(url, {"OPTIONS": {"CLIENT_CLASS": "django_redis.client.DefaultClient"}})
@@ -96,7 +96,7 @@ def test_django_redis(configured_django: None, url: str) -> None:
 
 @needs_package("aiocache")
 def test_aiocache(port: int) -> None:
-    """Namespaces, times to live, counters, and its two locks, which send scripts."""
+    """Namespaces, TTLs, counters, and its two locks, which use Lua scripts."""
     from aiocache import RedisCache, cached
     from aiocache.lock import OptimisticLock, OptimisticLockError, RedLock
     from aiocache.serializers import PickleSerializer
@@ -153,7 +153,7 @@ def test_aiocache(port: int) -> None:
 
 @needs_package("cachelib")
 def test_cachelib(port: int) -> None:
-    """The cache below Flask-Caching and others."""
+    """The cache library used by Flask-Caching and others."""
     from cachelib import RedisCache
 
     cache = RedisCache(HOST, port, key_prefix="shop:", default_timeout=60)
@@ -228,7 +228,7 @@ def test_dogpile_cache(port: int) -> None:
 @needs_package("fastapi_cache")
 @needs_package("httpx")
 def test_fastapi_cache(url: str) -> None:
-    """A cached route says so in its headers; a namespace is cleared by a script."""
+    """A cached route reports hits in its headers; a namespace is cleared by a script."""
     import httpx
     import redis.asyncio
     from fastapi import FastAPI

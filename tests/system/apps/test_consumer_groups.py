@@ -1,4 +1,4 @@
-"""Programs that read streams by consumer groups, on three nodes of which one is killed."""
+"""Programs that read streams with consumer groups, on three nodes of which one is killed."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def until(condition) -> None:
 
 
 async def check_jobs(nodes, send, done: list[int]) -> None:
-    """All jobs are done and acknowledged. No job is lost when the coordinator dies among them."""
+    """Check that all jobs are done and acknowledged, and that none is lost when the coordinator is killed."""
     coordinator, urls = nodes
     for number in range(JOBS):
         await send(number)
@@ -41,15 +41,15 @@ async def check_jobs(nodes, send, done: list[int]) -> None:
         for number in range(JOBS, 2 * JOBS):
             if number == JOBS + JOBS // 2:
                 coordinator.kill()
-            await send_until_taken(send, number)
+            await send_until_accepted(send, number)
         async with asyncio.timeout(TIMEOUT_S):
             while len(set(done)) < 2 * JOBS:
                 # taskiq claims idle entries only after it has got a new one.
-                await send_until_taken(send, 0)
+                await send_until_accepted(send, 0)
                 await asyncio.sleep(0.5)
 
 
-async def send_until_taken(send, number: int) -> None:
+async def send_until_accepted(send, number: int) -> None:
     async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
@@ -72,7 +72,7 @@ def test_faststream(nodes):
         brokers = [RedisBroker(url, logger=None) for url in nodes[1]]
         for number, broker in enumerate(brokers):
             broker.subscriber(stream=StreamSub(STREAM, group=GROUP, consumer=f"worker{number}"))(work)
-        # This consumer takes the entries whose replies the killed node has not sent.
+        # This consumer claims the entries whose replies were lost with the killed node.
         brokers[0].subscriber(stream=StreamSub(STREAM, group=GROUP, consumer="heir", min_idle_time=2000))(
             work
         )

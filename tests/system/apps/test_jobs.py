@@ -1,4 +1,4 @@
-"""Programs that keep tasks, their results and rates."""
+"""Libraries that store task results, scheduled jobs and rate limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.filterwarnings("ignore")
 
 @needs_package("celery")
 def test_celery_results(url: str) -> None:
-    """A worker stores results here; who waits hears of them by a channel. Its queue is elsewhere."""
+    """Sadik is only the result backend: a worker stores results, and clients wait for them by pub/sub."""
     from celery import Celery, chord, group
     from celery.contrib.testing.worker import start_worker
 
@@ -59,15 +59,15 @@ def never() -> None:
 
 @needs_package("apscheduler")
 def test_apscheduler(port: int) -> None:
-    """Jobs outlive the scheduler that took them, and run when due."""
+    """Jobs outlive the scheduler that added them, and run when due."""
     from apscheduler.jobstores.base import ConflictingIdError, JobLookupError
     from apscheduler.schedulers.background import BackgroundScheduler
 
     def scheduler(**options: Any) -> BackgroundScheduler:
-        one = BackgroundScheduler(timezone=UTC)
-        one.add_jobstore("redis", host=HOST, port=port)
-        one.start(**options)
-        return one
+        instance = BackgroundScheduler(timezone=UTC)
+        instance.add_jobstore("redis", host=HOST, port=port)
+        instance.start(**options)
+        return instance
 
     FIRED.clear()
     first = scheduler(paused=True)
@@ -96,7 +96,7 @@ def test_apscheduler(port: int) -> None:
 
 @needs_package("limits")
 def test_limits(url: str) -> None:
-    """A fixed window counts by a script, a sliding one by another."""
+    """The fixed-window and the sliding-window limiter each count with their own script."""
     from limits import parse
     from limits.storage import storage_from_string
     from limits.strategies import FixedWindowRateLimiter, SlidingWindowCounterRateLimiter

@@ -37,7 +37,7 @@ class Server(NamedTuple):
         return f"redis://{HOST}:{self.port}/0"
 
     def both_halves(self, send, receive):
-        """Send jobs with numbers, and see that each number comes out."""
+        """Send numbered jobs before and after ``half_way``, and check that each number is received."""
         for numbers in (range(HALF), range(HALF, 2 * HALF)):
             if numbers.start:
                 self.half_way()
@@ -56,35 +56,37 @@ class Server(NamedTuple):
     ]
 )
 def serve(request, tmp_path):
-    """Starts a server for the queue of a key."""
+    """A function that starts a server for the queue with the given key."""
     with ExitStack() as stack:
 
         def start(key):
             if request.param in ("node", "redis"):
-                begin = one_node if request.param == "node" else real_redis
-                return Server(stack.enter_context(begin(tmp_path)), lambda: None)
+                start_server = one_node if request.param == "node" else real_redis
+                return Server(stack.enter_context(start_server(tmp_path)), lambda: None)
             is_large = request.param == "together"
             cluster = stack.enter_context(large_cluster(tmp_path) if is_large else Cluster.form(tmp_path, 3))
             first = cluster[0].explain([key.encode()])[0]["replicas"][0]["node"].partition("~")[0]
             leader = cluster[int.from_bytes(digest.digest(b"0")[:8], "big") % 3].name
-            asked = next(node for node in cluster.nodes if node.name not in (first, leader))
+            entry_node = next(node for node in cluster.nodes if node.name not in (first, leader))
 
             def kill():
-                has_leader = asked.document("GET", "/v1/buckets/0").get("updates") == "one"
+                has_leader = entry_node.document("GET", "/v1/buckets/0").get("updates") == "one"
                 victim = cluster.named(leader if has_leader else first)
                 kill_whole(victim) if is_large else victim.kill()
                 wait_until(
-                    lambda: all(has_seen(node, victim.name) for node in cluster.nodes if node is not victim),
+                    lambda: all(
+                        sees_as_down(node, victim.name) for node in cluster.nodes if node is not victim
+                    ),
                     30,
                     "the others have seen it",
                 )
 
-            return Server(asked.resp_port, kill)
+            return Server(entry_node.resp_port, kill)
 
         yield start
 
 
-def has_seen(node, dead):
+def sees_as_down(node, dead):
     members = node.document("GET", "/v1/members")["members"]
     return next(member["state"] for member in members if member["node"] == dead) != "alive"
 
@@ -102,7 +104,7 @@ def done():
 
 
 @pytest.fixture(autouse=True)
-def nothing_done():
+def clear_done_jobs():
     DONE.queue.clear()
 
 
@@ -130,17 +132,17 @@ def test_celery(serve):
 @pytest.mark.timeout(1800)
 @needs_package("celery")
 @pytest.mark.parametrize("serve", ["cluster"], indirect=True)
-def test_celery_does_ten_thousand_tasks_while_a_node_is_killed(serve):
+def test_celery_runs_ten_thousand_tasks_while_a_node_is_killed(serve):
     from celery import Celery
     from celery.contrib.testing.worker import start_worker
     from kombu.exceptions import OperationalError
 
     server, count = serve("celery"), 10_000
     app = Celery("shop", broker=server.url, backend=server.url)
-    # Otherwise the worker ends at the first error of a command.
+    # Otherwise the worker exits on the first command error.
     app.conf.broker_channel_error_retry = True
     task, killer = app.task(name="work")(work), threading.Thread(target=server.half_way)
-    began_s, names, refused, numbers = time.monotonic(), [], 0, []
+    start_s, names, refused, numbers = time.monotonic(), [], 0, []
     with start_worker(app, pool="solo", perform_ping_check=False, loglevel="ERROR"):
         while len(names) < count:
             if len(names) == count // 2 and killer.ident is None:
@@ -155,14 +157,14 @@ def test_celery_does_ten_thousand_tasks_while_a_node_is_killed(serve):
             while missing:
                 numbers.append(done())
                 missing.discard(numbers[-1])
-        took_s = time.monotonic() - began_s
+        took_s = time.monotonic() - start_s
     with redis.Redis(HOST, server.port) as client:
         stored = client.exists(*map(app.backend.get_key_for_task, names))
     twice = len(numbers) - len(set(numbers))
     print(
         f"\n{took_s:.0f} s: {len(missing)} lost, {twice} done twice, {refused} sent again, {stored} results"
     )
-    # Celery drops the task that it is taking or finishing if a command gets an error.
+    # Celery drops the task that it is fetching or finishing if a command gets an error.
     assert len(missing) <= 1
     assert stored >= count - 1
 
@@ -171,7 +173,7 @@ def test_celery_does_ten_thousand_tasks_while_a_node_is_killed(serve):
 def test_rq(serve, request):
     from rq import Queue, SimpleWorker
 
-    # A worker leaves its signal handlers behind, and later tests run in this process.
+    # An RQ worker does not restore the signal handlers, and later tests run in this process.
     for number in (signal.SIGINT, signal.SIGTERM):
         request.addfinalizer(partial(signal.signal, number, signal.getsignal(number)))
     server = serve("rq:queue:default")
@@ -247,7 +249,7 @@ def test_channels(serve, configured_django):
 
 
 @needs_package("limits")
-def test_the_moving_window_of_limits(serve):
+def test_limits_moving_window(serve):
     from limits import RateLimitItemPerHour, storage, strategies
 
     item = RateLimitItemPerHour(2 * HALF)
@@ -260,7 +262,7 @@ def test_the_moving_window_of_limits(serve):
     assert limiter.get_window_stats(item, "ann").remaining == 0
 
 
-# Queues in programs of their own.
+# Queues that run as separate programs.
 
 on_cluster_and_redis = pytest.mark.parametrize(
     "serve",
@@ -271,7 +273,7 @@ on_cluster_and_redis = pytest.mark.parametrize(
 
 @pytest.fixture(scope="module")
 def arq(tmp_path_factory):
-    """arq has a directory of its own, because it wants an older redis-py than the other applications."""
+    """Install arq in its own directory, because it needs an older redis-py than the other applications."""
     return fetch_package("arq==0.28.0", tmp_path_factory.mktemp("arq"))
 
 

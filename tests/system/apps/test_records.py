@@ -1,4 +1,4 @@
-"""Libraries that keep records of many fields in hashes."""
+"""Libraries that store multi-field records in hashes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.filterwarnings("ignore")
 
 @needs_package("redis_om")
 def test_redis_om(url: str) -> None:
-    """Models by their keys; queries would need a search module."""
+    """Models are accessed by primary key; queries would need a search module."""
     from redis_om import HashModel, NotFoundError, get_redis_connection
 
     class Customer(HashModel, index=True):

@@ -1,7 +1,7 @@
-"""Clients of Redis Sentinel, unmodified, go on when their node is killed, and when it stands still.
+"""Unmodified Redis Sentinel clients fail over when their node is killed or paused.
 
-Each program in ``sentinel_programs`` has the options of the manual. It writes a key for each number of its
-input, tries again until that works, and prints the number. Several run at once.
+Each program in ``sentinel_programs`` uses the options from the manual. For each number on its input it writes
+a key, retries until that succeeds, and prints the number. Several programs run at once.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def master_of(cluster: Cluster, asked: ClusterNode, password: str | None = None)
 
 
 def agreed_master(cluster: Cluster, password: str | None = None) -> ClusterNode:
-    """The master, once all nodes name it and are ready."""
+    """Wait until all nodes are ready and name the same master, and return it."""
 
     def agreed() -> ClusterNode | None:
         first, *others = (master_of(cluster, node, password) for node in cluster.nodes)
@@ -54,12 +54,12 @@ def agreed_master(cluster: Cluster, password: str | None = None) -> ClusterNode:
 
 
 def write_with_all(programs: dict[str, Program], number: int, witness: ClusterNode) -> None:
-    began_s = time.monotonic()
+    start_s = time.monotonic()
 
     def write(name: str) -> str:
         programs[name].send(number)
         assert programs[name].receive() == number, name
-        return f"{name} {time.monotonic() - began_s:.1f} s"
+        return f"{name} {time.monotonic() - start_s:.1f} s"
 
     with ThreadPoolExecutor(len(programs)) as pool:
         print(f"write {number}:", ", ".join(pool.map(write, programs)))
@@ -98,7 +98,7 @@ def check_kill_and_freeze(
 @needs("npm")
 @needs_package("celery")
 @pytest.mark.timeout(600)
-def test_clients_go_on_when_their_node_is_killed_and_when_it_is_frozen(
+def test_clients_fail_over_when_their_node_is_killed_or_paused(
     tmp_path: Path, bullmq: Path, secret_options: list[str]
 ) -> None:
     commands: dict[str, list[object]] = {
@@ -112,14 +112,16 @@ def test_clients_go_on_when_their_node_is_killed_and_when_it_is_frozen(
 @needs("go")
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_go_redis_goes_on_likewise(tmp_path: Path, secret_options: list[str]) -> None:
+def test_go_redis_fails_over_when_its_node_is_killed_or_paused(
+    tmp_path: Path, secret_options: list[str]
+) -> None:
     """The first build of the library takes most of a minute, even without optimization."""
     source = shutil.copytree(SOURCES / "go", tmp_path / "go")
     fetch("go", "build", "-gcflags=github.com/redis/...=-N -l", "-o", "writer", ".", cwd=source)
     check_kill_and_freeze(tmp_path, secret_options, {"go-redis": [source / "writer"]})
 
 
-def test_node_of_several_processes_hands_its_shared_port_over(tmp_path: Path) -> None:
+def test_stopping_a_multi_process_master_announces_a_switch_between_shared_ports(tmp_path: Path) -> None:
     with Cluster.form(tmp_path, 3, options=processes.options(2)) as cluster:
         wait_until(
             lambda: all(len(processes.live_processes(cluster[0], node.name)) == 2 for node in cluster.nodes),
@@ -140,7 +142,7 @@ def test_node_of_several_processes_hands_its_shared_port_over(tmp_path: Path) ->
         wait_until(lambda: master_of(cluster, other) in cluster.running(), 30, "a live node is the master")
 
 
-def test_tls_and_a_name_of_the_user(start_node: NodeStarter, tmp_path: Path) -> None:
+def test_sentinel_works_with_tls_and_custom_master_names(start_node: NodeStarter, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     ca = authority.files.cert
     node = start_node(*authority.issue().options(ca), "--resp-sentinel-names", "cache,jobs")

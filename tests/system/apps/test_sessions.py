@@ -1,4 +1,4 @@
-"""Sessions of web applications: a browser keeps a name, the server everything else."""
+"""Web sessions: the browser stores the session id, and the server stores the data."""
 
 from __future__ import annotations
 

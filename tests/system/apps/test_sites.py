@@ -1,4 +1,4 @@
-"""Unmodified applications on real nodes in two sites, through a node's death and a network partition."""
+"""Unmodified applications on real nodes in two sites, during a node crash and a network partition."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def is_cut_off(node):
 
 
 def applications(node):
-    """One step of each application at a node, by name. Each returns a number that must not come twice."""
+    """One step of each application against a node, by name. Each returns a value that must be unique."""
     from django.contrib.sessions.backends.cache import SessionStore
     from django.core.cache.backends.redis import RedisCache
     from huey import RedisHuey
@@ -83,43 +83,45 @@ def test_only_requests_in_flight_fail_when_a_node_dies_and_a_site_is_cut_off(con
     }
     # Workers on both sides of a network partition could get the same job.
     del steps["nyc", "worker"]
-    results, errors, is_over = {place: [] for place in steps}, Counter(), Event()
+    results, errors, stop = {step_id: [] for step_id in steps}, Counter(), Event()
 
-    def repeat(place):
-        while not is_over.wait(0.002 if place[1] == "worker" else 0.02):
+    def repeat(step_id):
+        while not stop.wait(0.002 if step_id[1] == "worker" else 0.02):
             try:
-                results[place] += filter(None, [steps[place]()])
+                results[step_id] += filter(None, [steps[step_id]()])
             except redis.RedisError:
-                errors[place] += 1
+                errors[step_id] += 1
 
-    def all_go_on():
-        before = {place: len(found) for place, found in results.items()}
+    def wait_for_progress():
+        before = {step_id: len(found) for step_id, found in results.items()}
         wait_until(lambda: all(len(results[step]) > before[step] + 10 for step in steps), 30, "all go on")
 
     with ThreadPoolExecutor(len(steps)) as pool:
-        threads = [pool.submit(repeat, place) for place in steps]
+        threads = [pool.submit(repeat, step_id) for step_id in steps]
         try:
-            all_go_on()
+            wait_for_progress()
             cluster[2].kill()
-            all_go_on()
+            wait_for_progress()
             cluster[2].start()
             cluster.wait_ready()
             wait_until(lambda: cluster[0].request("GET", "/v1/can-stop")[0] == 200, 30, "n3 has caught up")
             cut_sites(links, ["nyc"])
             wait_until(lambda: all(map(is_cut_off, cluster.nodes)), 30, "the nodes notice the partition")
-            all_go_on()
+            wait_for_progress()
             cut_sites(links, [])
             cluster.wait_ready()
-            all_go_on()
+            wait_for_progress()
             jobs = {*results["ams", "producer"], *results["nyc", "producer"]}
             done = results["ams", "worker"]
             wait_until(lambda: len(jobs - {*done}) <= errors["ams", "worker"], 60, "all jobs are done")
         finally:
-            is_over.set()
+            stop.set()
         for thread in threads:
             thread.result()
 
-    # Each thread has one request in flight. The cut concerns only the one that uses the other site.
-    assert all(failed <= 1 + (place == ("nyc", "producer")) for place, failed in errors.items()), errors
+    # Each thread has one request in flight. The partition affects only the thread that uses the other site.
+    assert all(failed <= 1 + (step_id == ("nyc", "producer")) for step_id, failed in errors.items()), errors
     assert not errors["nyc", "sessions"] + errors["nyc", "limiter"]
-    assert {place: len(found) - len({*found}) for place, found in results.items()} == dict.fromkeys(steps, 0)
+    assert {step_id: len(found) - len({*found}) for step_id, found in results.items()} == dict.fromkeys(
+        steps, 0
+    )

@@ -1,4 +1,4 @@
-"""Libraries that find their workers by CLIENT LIST find those at all nodes."""
+"""Libraries that discover their workers with CLIENT LIST see the workers of all nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Runs each recipe in each setting. CI has time for the restricted ones only where a test asks for them."""
+"""Runs each recipe in each setting. To save time, CI runs the restricted ones only if a test asks for
+them."""
 
 from __future__ import annotations
 
@@ -12,5 +13,5 @@ from tests.system.recipes.settings import RESTRICTED, Plain
 
 @pytest.fixture(params=[Plain, *(pytest.param(kind, marks=pytest.mark.torture) for kind in RESTRICTED)])
 def setting(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Plain]:
-    with request.param(tmp_path) as made:
-        yield made
+    with request.param(tmp_path) as instance:
+        yield instance

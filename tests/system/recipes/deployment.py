@@ -89,7 +89,7 @@ class SecuredNode(ClusterNode):
 
 
 class Application:
-    """The user ``shop``. In each round it adds strings and collection elements, and deletes a key.
+    """A client that logs in as ``shop``. Each round adds strings and collection elements, and deletes a key.
 
     Attributes:
         rounds: The number of rounds written, by bucket.
@@ -101,7 +101,7 @@ class Application:
         self.login |= {"ssl": True, "ssl_ca_certs": str(directory / "ca.pem")}
 
     def connect(self, node: ClusterNode, bucket: str = "0") -> redis.Redis:
-        """One connection, which repeats no command."""
+        """Open a single connection, with retries disabled."""
         client = redis.Redis(
             node.host,
             node.resp_port,
@@ -203,16 +203,16 @@ class Deployment(Cluster):
         """Start nodes, and wait until all running nodes know each other."""
         for node in [self.named(name).start(wait=False) for name in names]:
             node.wait_ready_line()
-        wait_until(self._have_met, TIMEOUT_S, "the nodes have met", every_s=0.2)
+        wait_until(self._all_see_each_other, TIMEOUT_S, "the nodes have met", every_s=0.2)
 
-    def _have_met(self) -> bool:
+    def _all_see_each_other(self) -> bool:
         alive = {node.name: "alive" for node in self.running()}
         return all(alive.items() <= node.members().items() for node in self.running())
 
     def wait_ready(self, timeout_s: float = TIMEOUT_S) -> None:
         """Like the base class with fewer requests, because each costs a TLS handshake."""
         wait_until(
-            lambda: self._have_met() and all(node.ready() for node in self.running()),
+            lambda: self._all_see_each_other() and all(node.ready() for node in self.running()),
             timeout_s,
             "all nodes are ready",
             every_s=0.2,
@@ -253,16 +253,16 @@ class Deployment(Cluster):
         """Run a block. The numbers in tables of ``sadik`` depend on the data, so those are not compared."""
         for command, shown in block:
 
-            def shows_it(command: str = command, shown: str = shown) -> bool:
-                found = self.run(command, **names)
+            def output_matches(command: str = command, shown: str = shown) -> bool:
+                output = self.run(command, **names)
                 is_compared = shown and (_WAITS.match(command) or not command.startswith("sadik"))
-                assert not is_compared or matches(shown, found), f"$ {command}\n{found}"
+                assert not is_compared or matches(shown, output), f"$ {command}\n{output}"
                 return True
 
             if _WAITS.match(command):
-                wait_until(shows_it, TIMEOUT_S, command, every_s=0.2)
+                wait_until(output_matches, TIMEOUT_S, command, every_s=0.2)
             else:
-                shows_it()
+                output_matches()
 
     def run(self, command: str, code: int = 0, **names: str) -> str:
         """Type a command, assert its exit code, and return its output.
@@ -281,14 +281,14 @@ class Deployment(Cluster):
         if typed.startswith("sadik --node"):
             typed = typed.replace("sadik", "sadik --tls-ca ca.pem", 1)
         if typed.startswith("sadik ") and not self.setting.sandbox and not re.search(r"[|&;<>$]", typed):
-            found, output = self._run_here(shlex.split(typed, comments=True)[1:])
+            exit_code, output = self._run_here(shlex.split(typed, comments=True)[1:])
         else:
             output, _, last = self._shell.run(f'{typed}\necho " $?"').rpartition(" ")
-            found = int(last)
+            exit_code = int(last)
             if typed.startswith("export"):
                 self._variables = dict(re.findall(r"^(SADIK_\w+)=(.*)", self._shell.run("env"), re.M))
         print(f"$ {typed}\n{output[-5000:]}")  # pytest shows the session if the test fails.
-        assert found == code, f"$ {typed}\n{output}"
+        assert exit_code == code, f"$ {typed}\n{output}"
         return output
 
     def localized(self, text: str) -> str:
@@ -319,16 +319,16 @@ class Deployment(Cluster):
         return ""
 
     def _run_here(self, arguments: list[str]) -> tuple[int, str]:
-        """Run ``sadik`` in this process, which saves a second of imports."""
+        """Run ``sadik`` in this process, which saves a second of import time."""
         output = io.TextIOWrapper(written := io.BytesIO(), "utf-8", write_through=True)
         environment = mock.patch.dict(os.environ, self._variables | {"COLUMNS": "1000"})
         with environment, chdir(self.home), redirect_stdout(output), redirect_stderr(output):
             return main(arguments), written.getvalue().decode()
 
-    # The end of a recipe.
+    # Checks at the end of a recipe.
 
     def diagnosis(self, finding: str) -> str:
-        """Wait until the doctor reports something, and return its output."""
+        """Wait until the doctor reports ``finding``, and return its output."""
 
         def reported() -> str:
             output = self.run("sadik doctor", 1)

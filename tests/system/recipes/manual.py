@@ -32,7 +32,7 @@ def sections(page: str) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Section:
-    """A section of the manual. ``section["sadik leave"]`` is its only command that begins so."""
+    """A section of the manual. ``section["sadik leave"]`` is its only command with that prefix."""
 
     page: str
     heading: str
@@ -65,9 +65,9 @@ class Section:
     def commands(self) -> list[str]:
         return [*(command for block in self.blocks for command, _ in block), *self.spans]
 
-    def __getitem__(self, beginning: str) -> str:
-        found = {command for command in self.commands if command.startswith(beginning)}
-        if beginning in found:
-            return beginning
-        assert len(found) == 1, f"{self}: {len(found)} commands begin with {beginning!r}"
+    def __getitem__(self, prefix: str) -> str:
+        found = {command for command in self.commands if command.startswith(prefix)}
+        if prefix in found:
+            return prefix
+        assert len(found) == 1, f"{self}: {len(found)} commands begin with {prefix!r}"
         return found.pop()

@@ -45,7 +45,7 @@ def is_recipe(section: Section) -> bool:
 
 def test_every_recipe_has_a_test():
     recipes = [Section(page, heading) for page in PAGES for heading in sections(page)]
-    known = {*TESTED, *(Section(*place) for place in ELSEWHERE)}
+    known = {*TESTED, *(Section(*page_and_heading) for page_and_heading in ELSEWHERE)}
     assert known <= {*recipes}
     assert [section for section in recipes if is_recipe(section) and section not in known] == []
     assert len({*TESTED.values()}) == len(TESTED), "each section needs a name of its own"
@@ -54,7 +54,7 @@ def test_every_recipe_has_a_test():
 @pytest.mark.parametrize(("section", "name"), TESTED.items(), ids=TESTED.values())
 def test_the_test_and_the_page_have_the_same_commands(section, name):
     """This finds a changed recipe at once, even if its test is too slow for every run."""
-    used = {section[beginning] for _, beginning in re.findall(rf"\b{name}\[([\"'])(.+?)\1\]", SOURCE)}
+    used = {section[prefix] for _, prefix in re.findall(rf"\b{name}\[([\"'])(.+?)\1\]", SOURCE)}
     assert used or re.search(rf"\b{name}\.(blocks|steps)", SOURCE)
     assert f"{name}.blocks" in SOURCE or not section.blocks
     used |= {command for block in section.blocks for command, _ in block}

@@ -45,7 +45,7 @@ def test_a_cluster_grows_and_shrinks(setting):
 
 
 def follow_advice(cluster, name):
-    """The doctor and a refused conversion name the same command, and that command is enough."""
+    """The doctor and a refused conversion suggest the same command, and that command fixes the problem."""
     conversion = "sadik bucket set 0 together=true"
     for output in (cluster.diagnosis("not in the layout"), cluster.run(conversion, 1)):
         assert "not in the layout" in output
@@ -87,7 +87,7 @@ def test_other_layout_changes(setting):
             cluster.wait_settled(version + 1)
             cluster.check()
 
-        # The last step of a decommissioning is forgotten.
+        # The operator skips the last step of a decommissioning.
         cluster.run(GOALS["sadik leave"], n2="n5")
         cluster.commit_plan()
         assert cluster.named("n5").stop() == 0
@@ -95,7 +95,7 @@ def test_other_layout_changes(setting):
         follow_advice(cluster, "n5")
 
 
-def test_nodes_that_do_not_come_back(setting):
+def test_permanently_lost_nodes_are_replaced_or_removed(setting):
     def wait_blocked(message):
         pattern = ".*".join(map(re.escape, message.split("...")))
         wait_until(lambda: re.search(pattern, cluster.run("sadik moves")), 60, message, every_s=0.3)

@@ -34,7 +34,7 @@ AFTER_TWO_WEEKS = (
     "import sys; from sadik.cli import node; from sadik.node import identity; "
     "identity.away_ms = lambda *_: 14 * 86_400_000; sys.exit(node.main(sys.argv[4:]))",
 )
-"""Runs a node that finds that its last run ended two weeks ago."""
+"""Runs a node that believes that its last run ended two weeks ago."""
 WITH_FAILING_FSYNC = (
     *(sys.executable, "-c"),
     """
@@ -50,7 +50,7 @@ os.fdatasync = fdatasync
 sys.exit(node.main(sys.argv[5:]))
 """,
 )
-"""Runs a node whose syncs fail while the file in the next argument exists."""
+"""Runs a node whose fsyncs fail while the file in the next argument exists."""
 
 
 def start_once_with(cluster: Deployment, name: str, option: str) -> None:
@@ -164,13 +164,13 @@ def test_lost_segments_are_fetched_from_other_replicas(setting):
 
 def test_a_single_node_gets_its_file_back_or_accepts_the_loss(setting, tmp_path):
     with deployed(setting, 1, options=SMALL_SEGMENTS) as cluster:
-        keys, node, kept = fill_segments(cluster), cluster[0], tmp_path / "kept"
+        keys, node, saved_segment = fill_segments(cluster), cluster[0], tmp_path / "kept"
         assert node.stop() == 0
-        (node.directory / SEGMENT).rename(kept)
+        (node.directory / SEGMENT).rename(saved_segment)
         cluster.launch("n1")
         assert "CORRUPT" in lengths(cluster, node, keys)
         assert node.stop() == 0
-        shutil.copy(kept, node.directory / SEGMENT)
+        shutil.copy(saved_segment, node.directory / SEGMENT)
         cluster.launch("n1")
         assert lengths(cluster, node, keys) == [100_000] * len(keys)
         cluster.check()
@@ -251,13 +251,13 @@ def test_a_node_whose_clock_was_ahead_needs_only_a_restart(setting):
         assert node.stop() == 0
         cluster.launch("n3")
         cluster.check()
-        for one in cluster.running():
-            with cluster.application.connect(one, "ballast") as client:
-                assert client.set("key", one.name)
-                assert client.get("key") == one.name
+        for running_node in cluster.running():
+            with cluster.application.connect(running_node, "ballast") as client:
+                assert client.set("key", running_node.name)
+                assert client.get("key") == running_node.name
 
 
-def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(setting, tmp_path):
+def test_a_node_accepts_writes_again_when_restarted_after_a_failed_fsync(setting, tmp_path):
     with deployed(setting) as cluster:
         node, fault = cluster[2], tmp_path / "fault"
         node.wrapper = (*WITH_FAILING_FSYNC, str(fault))

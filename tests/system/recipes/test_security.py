@@ -86,7 +86,7 @@ def test_users_quotas_and_a_new_ca(setting, tmp_path):
                 wait_reloaded(done)
                 cluster.connect()
             assert (tmp_path / "ca.pem").read_bytes() == new_ca
-            # The node finds the others again by the new certificates alone.
+            # The restarted node reconnects to the others with only the new certificates.
             cluster.restart("n3")
             cluster.wait_ready()
             for number in range(100):

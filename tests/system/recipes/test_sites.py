@@ -52,7 +52,7 @@ def test_three_sites_survive_a_dead_node_and_retire_one_site(setting):
 
 
 @pytest.mark.torture
-def test_a_home_moves_fails_back_and_is_lost_with_half_of_the_nodes(setting):
+def test_a_home_site_moves_fails_back_and_is_lost_with_half_of_the_nodes(setting):
     with deployed(setting, 4, buckets=("0", "sessions", "jobs"), zones=("ams", "nyc")) as cluster:
         for command in (SETUP["sadik bucket set sessions"], SETUP["sadik bucket set jobs"]):
             cluster.run(command)

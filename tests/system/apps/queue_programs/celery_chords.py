@@ -18,13 +18,13 @@ def double(number):
 
 
 @app.task(name="collect")
-def collect(numbers, place):
-    bodies.append(place)
+def collect(numbers, index):
+    bodies.append(index)
     return numbers
 
 
-def wait_for(place, result):
-    """The result of a chord. A timeout tells how far the chord has come."""
+def wait_for(index, result):
+    """Return the result of a chord. On a timeout, report the chord's progress."""
     try:
         return result.get(timeout=120)
     except celery.exceptions.TimeoutError:
@@ -36,18 +36,18 @@ def wait_for(place, result):
             "parts": len(result.parent),
             "parts stored": client.exists(*(backend.get_key_for_task(part.id) for part in result.parent)),
             "parts counted": client.zcard(backend.get_key_for_group(result.parent.id, ".j")),
-            "runs of the body": bodies.count(place),
+            "runs of the body": bodies.count(index),
             "result stored": client.exists(key),
             "subscribers": client.pubsub_numsub(key)[0][1],
         }
-        sys.exit(f"chord {place} has timed out: {state}")
+        sys.exit(f"chord {index} has timed out: {state}")
 
 
 # All parts wait in the queue when the worker starts.
 results = [
-    celery.chord(double.s(number) for number in range(int(parts)))(collect.s(place))
-    for place, parts in enumerate(sys.argv[2:])
+    celery.chord(double.s(number) for number in range(int(parts)))(collect.s(index))
+    for index, parts in enumerate(sys.argv[2:])
 ]
 with start_worker(app, pool="threads", concurrency=4, perform_ping_check=False, loglevel="ERROR"):
-    collected = [wait_for(place, result) for place, result in enumerate(results)]
+    collected = [wait_for(index, result) for index, result in enumerate(results)]
 print(json.dumps({"version": celery.__version__, "collected": collected, "bodies": sorted(bodies)}))

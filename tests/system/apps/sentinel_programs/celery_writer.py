@@ -30,11 +30,11 @@ def write(text):
 
 
 def is_done(text):
-    """Send a task, and poll for its end. ``get`` would wait for a message from a node that stands still."""
-    until_s = time.monotonic() + 3
+    """Send a task, and poll until it finishes. ``get`` would wait for a message from a paused node."""
+    deadline_s = time.monotonic() + 3
     with suppress(redis.RedisError, kombu.exceptions.OperationalError):
         result = write.delay(text)
-        while not result.ready() and time.monotonic() < until_s:
+        while not result.ready() and time.monotonic() < deadline_s:
             time.sleep(0.05)
         return result.successful()
     return False
