@@ -1,4 +1,4 @@
-"""Two simulated hosts, and what a protocol hears at each."""
+"""Two simulated hosts, with a protocol that records the events at each end."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ A, B = "10.0.0.1", "10.0.0.2"
 
 
 class Peer(asyncio.Protocol):
-    """Keeps what comes."""
+    """Records the data and the events of its connection."""
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -76,11 +76,11 @@ class Hosts:
 
 
 def hosts(
-    story: Callable[[Hosts], Coroutine[Any, Any, None]], conditions: LinkConditions | None = None
+    scenario: Callable[[Hosts], Coroutine[Any, Any, None]], conditions: LinkConditions | None = None
 ) -> None:
     loop = VirtualLoop()
 
-    async def whole() -> None:
-        await story(Hosts(loop, conditions or LinkConditions(latency_s=0.01)))
+    async def main() -> None:
+        await scenario(Hosts(loop, conditions or LinkConditions(latency_s=0.01)))
 
-    run(whole(), lambda: loop)
+    run(main(), lambda: loop)

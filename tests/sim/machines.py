@@ -1,4 +1,4 @@
-"""Small clusters on simulated machines that have been formed before, and clients of theirs."""
+"""Small pre-formed clusters on simulated machines, and their clients."""
 
 from __future__ import annotations
 
@@ -17,36 +17,36 @@ from sadik.sim.shape import Shape
 T = TypeVar("T")
 
 
-def play(shape: Shape, story: Callable[[SimCluster], Awaitable[T]], **options: Any) -> T:
-    """Tell a story of a cluster whose nodes all serve."""
+def play(shape: Shape, scenario: Callable[[SimCluster], Awaitable[T]], **options: Any) -> T:
+    """Run a scenario on a cluster once all its nodes are serving."""
     disks = formed_disks(shape)
     loop = VirtualLoop(random.Random("machines"))
     loop.now_s += FORMED_S
 
-    async def whole() -> T:
+    async def main() -> T:
         cluster = SimCluster(shape, loop, EventLog(loop.time), "machines", disks=disks, **options)
         cluster.start()
         await cluster.wait_until(cluster.is_ready, "all nodes serve", 60)
-        return await story(cluster)
+        return await scenario(cluster)
 
     with without_logs():
-        return run(whole(), lambda: loop)
+        return run(main(), lambda: loop)
 
 
 def client(cluster: SimCluster, kind: type[SimClient] = SimClient, **named: Any) -> SimClient:
-    """A client that may ask every node; ``ask`` lets it work."""
+    """A client that can reach every node. Run its requests with ``ask``."""
     loop = cluster.loop
     journal = OperationJournal(History(), cluster.trace, lambda: true_ms(loop))
     addresses = [(node.name, node.address) for node in cluster.nodes.values()]
     return kind(0, loop, journal, addresses, timeout_s=1.0, **named)
 
 
-async def ask(cluster: SimCluster, one: SimClient, work: Awaitable[T]) -> T:
-    """What a client's work gives, done on the client's machine."""
+async def ask(cluster: SimCluster, sim_client: SimClient, work: Awaitable[T]) -> T:
+    """Run ``work`` in the client's simulated process, and return its result."""
 
     async def within() -> T:
         return await work
 
-    task = cluster.loop.spawn(one.process, within(), "client")
+    task = cluster.loop.spawn(sim_client.process, within(), "client")
     await cluster.wait_for([task], "the client is answered", 60)
     return task.result()

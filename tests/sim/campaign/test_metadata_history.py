@@ -1,4 +1,4 @@
-"""The model of a metadata record rejects each wrong history, and accepts its lawful twin."""
+"""The model of a metadata record rejects each invalid history and accepts its valid counterpart."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def violations(story, *, fault_periods=(), **options):
 
 
 @pytest.mark.parametrize(
-    ("story", "is_wrong"),
+    ("scenario", "is_wrong"),
     [
         ("read 10 default", False),
         ("read 10 restored", False),
@@ -52,12 +52,12 @@ def violations(story, *, fault_periods=(), **options):
         ("set 0-5 a, new? 6 n, set 20 b, read 30 a", True),
     ],
 )
-def test_a_read_shows_a_change_that_no_acknowledged_one_has_replaced(story, is_wrong):
-    assert bool(violations(story)) == is_wrong
+def test_read_returns_only_a_change_that_no_acknowledged_change_replaced(scenario, is_wrong):
+    assert bool(violations(scenario)) == is_wrong
 
 
 @pytest.mark.parametrize(
-    ("story", "fault_periods", "options", "is_wrong"),
+    ("scenario", "fault_periods", "options", "is_wrong"),
     [
         ("set 10 a, read 30 default", (0, 9), {}, True),
         ("set 10 a, read 30 default", (0, 10), {}, False),
@@ -78,9 +78,9 @@ def test_a_read_shows_a_change_that_no_acknowledged_one_has_replaced(story, is_w
     ],
 )
 def test_a_fault_excuses_only_the_changes_that_it_can_delay_or_destroy(
-    story, fault_periods, options, is_wrong
+    scenario, fault_periods, options, is_wrong
 ):
-    assert bool(violations(story, fault_periods=[fault_periods], **options)) == is_wrong
+    assert bool(violations(scenario, fault_periods=[fault_periods], **options)) == is_wrong
 
 
 def test_a_violation_names_its_cause():

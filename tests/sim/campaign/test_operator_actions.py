@@ -77,9 +77,9 @@ def test_each_operator_action_is_drawn_or_has_a_reason():
 @pytest.mark.deep
 @pytest.mark.parametrize("act", DRAWN, ids=str)
 def test_a_node_accepts_the_actions_of_an_act(act):
-    bucket, story = BucketPlan("app", ("counters",), ("slots", "together")), []
-    verdict = simulate(TrialPlan(1, 4, (bucket,), (Episode((act,)),), False, link_ms=100), story.append)
+    bucket, log_lines = BucketPlan("app", ("counters",), ("slots", "together")), []
+    verdict = simulate(TrialPlan(1, 4, (bucket,), (Episode((act,)),), False, link_ms=100), log_lines.append)
     assert verdict.violations == []
     for action in DRAWN[act]:
         request = action.format(bucket=r"\w+") if " " in action else f"'action': '{action}'"
-        assert re.search(rf"{request}.* at n\d: 20\d", "\n".join(story)), action
+        assert re.search(rf"{request}.* at n\d: 20\d", "\n".join(log_lines)), action

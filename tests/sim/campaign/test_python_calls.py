@@ -23,7 +23,7 @@ FIXTURE = Fixture("SET A old", "GET A", "old")
 NOT_APPLIED, MAYBE_APPLIED = Unavailable("no", maybe_applied=False), Unavailable("maybe", maybe_applied=True)
 
 
-async def judged(monkeypatch, outcome, state, *, repeats=0, setup="OK", properties=None, **example):
+async def violated_laws(monkeypatch, outcome, state, *, repeats=0, setup="OK", properties=None, **example):
     """Run an example that should return 1 and leave ``new``. ``repeats`` counts inner unknown outcomes."""
     script_replies(monkeypatch, lambda node, name, *_: setup if name == "SET" else state)
     workload, statistics = workload_of("python calls", properties=properties), SimpleNamespace(unknown=0)
@@ -67,7 +67,7 @@ async def test_the_result_or_error_of_a_call_matches_its_effect(
     monkeypatch, outcome, state, options, is_wrong
 ):
     expected = {True: {Law.KEPT}, False: set(), None: {Law.NO_TRAP}}[is_wrong]
-    assert await judged(monkeypatch, outcome, state, **options) == expected
+    assert await violated_laws(monkeypatch, outcome, state, **options) == expected
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ async def test_a_command_has_its_effect_unless_it_is_refused(monkeypatch, reply,
     ],
 )
 @in_virtual_time
-async def test_an_example_with_a_damaged_context_passes_other_failures_on(failed, is_expected):
+async def test_example_with_a_damaged_context_propagates_other_failures(failed, is_expected):
     client = Mock(put_many=AsyncMock(side_effect=ManyFailed(failed, {})))
     (result,) = await asyncio.gather(
         python_examples._put_one_of_two(client, "a", "b"), return_exceptions=True
@@ -161,14 +161,14 @@ async def test_an_example_with_a_damaged_context_passes_other_failures_on(failed
 
 @pytest.mark.parametrize(("error", "raised"), [(NOT_APPLIED, Unavailable), (KeyError(), KeyError)])
 @in_virtual_time
-async def test_one_failure_of_two_updates_has_an_unknown_outcome_and_a_bug_stays_one(error, raised):
+async def test_failed_second_update_has_an_unknown_outcome_and_bugs_propagate(error, raised):
     session = Mock(update=AsyncMock(side_effect=[b"xy", error]))
     with pytest.raises(raised) as caught:
         await python_examples._update_twice(Mock(session=lambda: session), "a", "b")
     assert getattr(caught.value, "maybe_applied", True)
 
 
-def test_the_story_names_the_methods_of_an_example():
+def test_example_is_named_after_its_methods():
     assert {"_put", "counter.add"} <= {*map(str, python_examples.PYTHON_EXAMPLES)}
 
 

@@ -46,7 +46,7 @@ class Sets:
     [("", None), ("SADD", Law.KEPT), ("SREM", Law.GONE), ("DEL", Law.GONE), ("PX", Law.GONE)],
 )
 @in_virtual_time
-async def test_the_archive_is_cleaned_up_after_the_first_act_and_stays_so(monkeypatch, ignored, law):
+async def test_archive_is_cleaned_up_after_the_first_act_and_removals_persist(monkeypatch, ignored, law):
     monkeypatch.setattr(archive, "KINDS", [SET])
     sent, workload = script_replies(monkeypatch, Sets(ignored)), workload_of("archive")
     await workload.prepare()
@@ -126,7 +126,7 @@ async def test_one_order_explains_an_increment_and_a_blind_write(monkeypatch, to
 
 
 @in_virtual_time
-async def test_no_tickets_are_drawn_while_they_are_held(monkeypatch):
+async def test_no_tickets_are_drawn_while_the_trial_holds_them(monkeypatch):
     sent, workload = script_replies(monkeypatch, lambda *_: 1), workload_of("tickets")
     trial, drawing = workload.trial, asyncio.gather(*workload.threads())
     trial.holds_tickets = True

@@ -1,5 +1,7 @@
-"""A perfect store, one version set per key, that records a history: what checkers must find nothing wrong
-with, until a test spoils it."""
+"""A fault-free model store, with one version set per key, that records a history.
+
+The checkers must accept that history until a test corrupts it.
+"""
 
 from __future__ import annotations
 
@@ -37,11 +39,11 @@ STEP_MS = 10
 KEY = b"k"
 FIVE = Setup(nodes=("n1", "n2", "n3", "n4", "n5"), detect_within_ms=1000)
 LATER_MS = WALL_MS + 5000
-"""When all operations are over."""
+"""A time after all operations have ended."""
 
 
 class ModelStore:
-    """Operations one after another, each ``STEP_MS`` long; sessions are clients.
+    """Runs operations sequentially, each ``STEP_MS`` long. By default, each client is one session.
 
     Attributes:
         sets: The version set of each key.
@@ -58,34 +60,34 @@ class ModelStore:
     def read(self, key: bytes = KEY, **fields: Any) -> Operation:
         """A read of all values."""
         operation = self._operation(key, "read", fields)
-        one = self.sets.get(key, VersionSet())
+        version_set = self.sets.get(key, VersionSet())
         operation.values = tuple(
             Seen(value.payload, value.stamp >> 16, value.expires_at_ms)
-            for value in one.siblings(int(operation.start_ms))
+            for value in version_set.siblings(int(operation.start_ms))
         )
-        operation.context = self._context(key, one)
+        operation.context = self._context(key, version_set)
         return self._done(operation, fields)
 
     def write(self, key: bytes = KEY, after: Operation | None = None, **fields: Any) -> Operation:
-        """A write with the context of an earlier answer, or with none."""
+        """A write with the context that the operation ``after`` returned, or with no context."""
         return self._write(key, "write", after, fields)
 
     def delete(self, key: bytes = KEY, after: Operation | None = None, **fields: Any) -> Operation:
         return self._write(key, "delete", after, fields)
 
     def blind(self, key: bytes = KEY, **fields: Any) -> Operation:
-        """A write that replaces all that is there, and tells what that was."""
+        """A write that replaces all current values, and records which versions it covered."""
         return self._write(key, "blind", None, fields)
 
     def update(self, key: bytes = KEY, **fields: Any) -> Operation:
-        """APPEND: the newest value with more behind it, in the place of all that is there."""
+        """APPEND: extend the newest value, and replace all current values with the result."""
         return self._write(key, "update", None, fields)
 
     def blind_delete(self, key: bytes = KEY, **fields: Any) -> Operation:
         return self._write(key, "blind_delete", None, fields)
 
     def flush(self) -> Flush:
-        """Everything is hidden."""
+        """Flush the store, which hides all values."""
         flush = Flush(9, self.nodes[0], self.now_ms, self.now_ms + STEP_MS / 2, "done")
         self.now_ms += STEP_MS
         self.history.add(flush)
@@ -93,21 +95,21 @@ class ModelStore:
         return flush
 
     def refused(self, key: bytes = KEY, **fields: Any) -> Operation:
-        """A write that does not happen."""
+        """A write that is refused and has no effect."""
         operation = self._operation(key, "write", fields)
         operation.value = self._value(operation)
         operation.outcome, operation.reason = "refused", "UNAVAILABLE"
         return self._done(operation, fields)
 
     def finish(self, *, reads: bool = True) -> History:
-        """The history, after a last read of every key."""
+        """Return the history, after a final read of every key."""
         healed_ms = self.now_ms
         self.now_ms += 1000
         self.history.add(Phase("final", self.now_ms, nodes=self.nodes))
         if reads:
             for key in self.sets:
                 self.read(key, client=99, session=99)
-        stored = [StoredSet.decode(key, one.encoded) for key, one in self.sets.items()]
+        stored = [StoredSet.decode(key, version_set.encoded) for key, version_set in self.sets.items()]
         primaries = self.nodes[: self.history.setup.n]
         self.history.runs = [
             Run(node, WALL_MS - 1000, actors=(number,)) for number, node in enumerate(self.nodes, 1)
@@ -119,7 +121,13 @@ class ModelStore:
             changed_ms=healed_ms,
             nodes=[
                 NodeEnd(
-                    *(node, [replace(one) for one in stored if node in primaries], "d" * 16, 2, self.nodes),
+                    *(
+                        node,
+                        [replace(stored_set) for stored_set in stored if node in primaries],
+                        "d" * 16,
+                        2,
+                        self.nodes,
+                    ),
                     roots=(Root("0", 5, 5),),
                     hints=Hints(3, 3, 0, 0, 0),
                 )
@@ -135,7 +143,7 @@ class ModelStore:
         return self.history.setup.nodes
 
     def session(self, session: int) -> None:
-        """What is done in this session has its guarantees."""
+        """Declare that the session guarantees apply to this session."""
         self.history.add(Session(session))
 
     def _operation(self, key: bytes, kind: Any, fields: dict[str, Any]) -> Operation:
@@ -160,12 +168,12 @@ class ModelStore:
 
     def _write(self, key: bytes, kind: Any, after: Operation | None, fields: dict[str, Any]) -> Operation:
         operation = self._operation(key, kind, fields)
-        one = self.sets.get(key, VersionSet())
+        version_set = self.sets.get(key, VersionSet())
         self._timestamp = max(self._timestamp + 1, int(operation.start_ms) << 16)
         number = operation.number % len(self.nodes) + 1
         covers: Any = ()
         if operation.blind:
-            operation.covered = tuple(one.entries)
+            operation.covered = tuple(version_set.entries)
             covers = None
         elif after is not None:
             covers = ENTRIES[after.context] if after.context else ()
@@ -176,12 +184,12 @@ class ModelStore:
         ttl_ms = fields.get("ttl_ms", -1)
         expires_at_ms = -1 if ttl_ms < 0 else int(operation.start_ms + ttl_ms)
         if operation.kind == "update":
-            live = one.siblings(int(operation.start_ms))
+            live = version_set.siblings(int(operation.start_ms))
             expires_at_ms = live[0].expires_at_ms if live else -1
             operation.base = fields.pop("base", live[0].payload if live else b"")
             operation.newest_only = True
             operation.value = operation.base + operation.value
-        made = self.sets[key] = one.event(
+        updated = self.sets[key] = version_set.event(
             actor=number,
             stamp=self._timestamp,
             payload=operation.value or b"",
@@ -192,28 +200,28 @@ class ModelStore:
         operation.dots = ((number, self._timestamp),)
         operation.primaries = self.nodes[:2]
         operation.told_ms = operation.end_ms
-        live = made.siblings(int(operation.start_ms))
+        live = updated.siblings(int(operation.start_ms))
         if not operation.blind and len(live) <= (0 if operation.deletes else 1):
-            operation.context = self._context(key, made)
+            operation.context = self._context(key, updated)
         return self._done(operation, fields)
 
     def _value(self, operation: Operation) -> bytes:
         return encode_value(operation.client, operation.seq, operation.key, 40)
 
-    def _context(self, key: bytes, one: VersionSet) -> bytes:
-        text = encode_context(one.context, digest.digest(key), CONTEXT_KEY)
-        ENTRIES[text] = one.context
+    def _context(self, key: bytes, version_set: VersionSet) -> bytes:
+        text = encode_context(version_set.context, digest.digest(key), CONTEXT_KEY)
+        ENTRIES[text] = version_set.context
         return text
 
 
 ENTRIES: dict[bytes, Any] = {}
-"""What the contexts made here stand for."""
+"""The vector clock entries of each context that this module has encoded."""
 
 
 def found(history: History, invariant: str) -> list[Violation]:
-    """What the checker of an invariant finds."""
+    """Return the violations of one invariant that its checker reports."""
     checker = CHECKERS["G1-G4" if invariant in ("G1", "G2", "G3", "G4") else invariant]
-    return [one for one in checker(Oracle(history)) if one.invariant == invariant]
+    return [violation for violation in checker(Oracle(history)) if violation.invariant == invariant]
 
 
 def invariants(violations: Iterable[Violation]) -> list[str]:
@@ -221,15 +229,15 @@ def invariants(violations: Iterable[Violation]) -> list[str]:
 
 
 def spoil_sets(history: History, node: str, change: Callable[[StoredSet], StoredSet | None]) -> None:
-    """Change, or take away, what a node holds at the end."""
+    """Change or remove the version sets that a node holds at the end of the run."""
     assert history.end is not None
-    for one in history.end.nodes:
-        if one.node == node:
-            one.sets = [new for new in map(change, one.sets) if new is not None]
+    for node_end in history.end.nodes:
+        if node_end.node == node:
+            node_end.sets = [new for new in map(change, node_end.sets) if new is not None]
 
 
 def settled_history(setup: Setup | None = None) -> History:
-    """Of two writes, one above the other, and an end at which nothing is wrong."""
+    """A finished history without violations, in which a second write supersedes the first."""
     store = ModelStore(setup)
     store.write(after=store.write())
     history = store.finish()
@@ -238,14 +246,14 @@ def settled_history(setup: Setup | None = None) -> History:
 
 
 def node_of(history: History, name: str) -> NodeEnd:
-    """What one node holds at the end."""
+    """Return the final state of one node."""
     assert history.end
-    (one,) = [node for node in history.end.nodes if node.node == name]
-    return one
+    (node_end,) = [node for node in history.end.nodes if node.node == name]
+    return node_end
 
 
 def with_siblings() -> tuple[ModelStore, History, dict[str, Operation]]:
-    """A store in which v1 was replaced by v2, beside a concurrent v3; finished."""
+    """A finished store in which the concurrent writes v2 and v3 have superseded v1."""
     store = ModelStore()
     first = store.write()
     read = store.read()
@@ -257,7 +265,7 @@ def with_siblings() -> tuple[ModelStore, History, dict[str, Operation]]:
 
 
 def held(*operations: Operation, entries: tuple[tuple[int, int], ...] = ()) -> StoredSet:
-    """A stored set with the values of writes."""
+    """A stored version set with the values of the given writes."""
     values = [
         StoredValue(operation.dots[0], operation.value or b"", operation.deletes) for operation in operations
     ]
@@ -265,7 +273,7 @@ def held(*operations: Operation, entries: tuple[tuple[int, int], ...] = ()) -> S
 
 
 def everywhere(history: History, stored: StoredSet) -> None:
-    """All nodes hold this of the key, and all final reads show it."""
+    """Make all nodes hold ``stored``, and all final reads return its values."""
     for node in NODES:
         spoil_sets(history, node, lambda _: replace(stored))
     for read in history.operations:

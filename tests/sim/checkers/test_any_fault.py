@@ -1,4 +1,4 @@
-"""Histories with any one thing spoiled: some checker sees it."""
+"""Some checker detects each single corruption of a generated history."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from tests.sim.checkers.random_steps import STEP, run
 
 
 @given(st.lists(STEP, min_size=1, max_size=30), st.data())
-def test_taking_a_live_value_from_one_replica_never_goes_unnoticed(
+def test_live_value_missing_from_one_replica_is_always_reported(
     steps: list[tuple[str, int, bytes]], data: st.DataObject
 ) -> None:
     store = ModelStore()
     run(store, steps)
     history = store.finish()
     assert history.end
-    places = [
+    candidates = [
         (node, number)
         for node in history.end.nodes
         for number, stored in enumerate(node.sets)
         if any(not value.tombstone and value.expires_at_ms < 0 for value in stored.values)
     ]
-    assume(places)
-    node, number = data.draw(st.sampled_from(places))
+    assume(candidates)
+    node, number = data.draw(st.sampled_from(candidates))
     stored = node.sets[number]
     live = [value for value in stored.values if not value.tombstone and value.expires_at_ms < 0]
-    gone = data.draw(st.sampled_from(live))
+    removed = data.draw(st.sampled_from(live))
     node.sets[number] = replace(
-        stored, values=tuple(value for value in stored.values if value != gone), encoded=b""
+        stored, values=tuple(value for value in stored.values if value != removed), encoded=b""
     )
     assert {"C1", "D2"} <= set(invariants(judge(history)))
 
 
 @given(st.lists(STEP, min_size=1, max_size=30), st.data())
-def test_a_value_under_another_key_never_goes_unnoticed(
+def test_value_of_another_key_is_always_reported(
     steps: list[tuple[str, int, bytes]], data: st.DataObject
 ) -> None:
     store = ModelStore()

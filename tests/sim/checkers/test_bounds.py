@@ -1,4 +1,4 @@
-"""Quantities of a run against their limits."""
+"""The checker that compares a run's measured quantities with their limits."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ def test_a_quantity_above_its_limit_is_reported() -> None:
     history.add(Bound("tasks", 100, 100, "n1"))
     assert found(history, "L1") == []
     history.add(Bound("queue", 101, 100))
-    (one,) = found(history, "L1")
-    assert one.text == "queue reached 101, the limit is 100"
+    (violation,) = found(history, "L1")
+    assert violation.text == "queue reached 101, the limit is 100"

@@ -1,4 +1,4 @@
-"""What is gone and rises again, and times that are not kept: one thing spoiled, and the checker sees it."""
+"""The checkers of deletes, expiry and flushes detect resurrected values and wrong expiry times."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ def deleted() -> tuple[History, Operation, Operation]:
     return history, first, delete
 
 
-def test_a_deleted_value_that_is_there_at_the_end_is_reported() -> None:
+def test_deleted_value_in_the_final_state_is_reported() -> None:
     history, first, delete = deleted()
     spoil_sets(history, "n3", lambda _: held(first))
-    (one,) = found(history, "T1")
-    assert one.operations == (first.number, delete.number)
+    (violation,) = found(history, "T1")
+    assert violation.operations == (first.number, delete.number)
 
 
-def test_a_deleted_value_that_is_read_once_all_is_quiet_is_reported() -> None:
-    """Before that a stale read may show it."""
+def test_deleted_value_read_in_the_final_phase_is_reported() -> None:
+    """Before that phase, a stale read may return it."""
     store = ModelStore()
     first = store.write()
     delete = store.delete(after=first)
@@ -47,11 +47,11 @@ def test_a_deleted_value_that_is_read_once_all_is_quiet_is_reported() -> None:
     history = store.finish()
     assert found(history, "T1") == []
     history.add(Phase("final", stale.start_ms))
-    (one,) = found(history, "T1")
-    assert one.operations == (first.number, delete.number, stale.number)
+    (violation,) = found(history, "T1")
+    assert violation.operations == (first.number, delete.number, stale.number)
 
 
-def test_a_value_that_a_blind_delete_is_known_to_have_covered_does_not_rise() -> None:
+def test_resurrected_value_that_a_blind_delete_covered_is_reported() -> None:
     store = ModelStore()
     first = store.write()
     store.blind_delete()
@@ -60,16 +60,16 @@ def test_a_value_that_a_blind_delete_is_known_to_have_covered_does_not_rise() ->
     assert found(history, "T1")
 
 
-def test_a_value_whose_expiry_was_set_anew_beside_the_delete_may_be_there() -> None:
-    """It was written again, under another dot."""
+def test_value_may_survive_a_delete_concurrent_with_an_expire() -> None:
+    """Setting the expiry rewrites the value under a new dot."""
     history, first, delete = deleted()
     spoil_sets(history, "n3", lambda _: held(first))
-    again = replace(delete, number=99, kind="expire", covered=None, context_given=b"", dots=(), seq=99)
-    history.operations.append(again)
+    expire = replace(delete, number=99, kind="expire", covered=None, context_given=b"", dots=(), seq=99)
+    history.operations.append(expire)
     assert found(history, "T1") == []
 
 
-def mortal(ttl_ms: float = 1000.0, skew_ms: float = 0.0) -> tuple[ModelStore, Operation, Operation]:
+def expiring_write(ttl_ms: float = 1000.0, skew_ms: float = 0.0) -> tuple[ModelStore, Operation, Operation]:
     store = ModelStore(Setup(nodes=NODES, skew_ms=skew_ms))
     write = store.write(ttl_ms=ttl_ms)
     read = store.read()
@@ -77,28 +77,28 @@ def mortal(ttl_ms: float = 1000.0, skew_ms: float = 0.0) -> tuple[ModelStore, Op
     return store, write, read
 
 
-def spoil_expiry(read: Operation, by_ms: int) -> None:
+def shift_expiry(read: Operation, by_ms: int) -> None:
     read.values = tuple(value._replace(expires_at_ms=value.expires_at_ms + by_ms) for value in read.values)
 
 
 @pytest.mark.parametrize("by_ms", [-100, 100])
-def test_an_expiry_other_than_asked_for_is_reported(by_ms: int) -> None:
-    store, _, read = mortal()
-    spoil_expiry(read, by_ms)
+def test_expiry_other_than_the_requested_one_is_reported(by_ms: int) -> None:
+    store, _, read = expiring_write()
+    shift_expiry(read, by_ms)
     assert found(store.history, "T4")
-    store, _, read = mortal(skew_ms=100)
-    spoil_expiry(read, by_ms)
+    store, _, read = expiring_write(skew_ms=100)
+    shift_expiry(read, by_ms)
     assert found(store.history, "T4") == []
 
 
 def test_an_expiry_that_changes_is_reported() -> None:
-    store, _, _ = mortal(skew_ms=100)
-    spoil_expiry(store.read(), 50)
+    store, _, _ = expiring_write(skew_ms=100)
+    shift_expiry(store.read(), 50)
     assert found(store.history, "T4")
 
 
-def test_a_value_that_lost_its_expiry_or_got_one_is_reported() -> None:
-    store, _, read = mortal()
+def test_value_that_lost_or_gained_an_expiry_is_reported() -> None:
+    store, _, read = expiring_write()
     read.values = tuple(value._replace(expires_at_ms=-1) for value in read.values)
     assert found(store.history, "T4")
     store = ModelStore()
@@ -109,15 +109,15 @@ def test_a_value_that_lost_its_expiry_or_got_one_is_reported() -> None:
 
 
 @pytest.mark.parametrize(("skew_ms", "wrong"), [(0.0, True), (100.0, False)])
-def test_a_value_shown_after_its_time_is_reported(skew_ms: float, wrong: bool) -> None:
-    """Told by what the read says of it, and by what was asked for where nothing is said."""
-    for told in (True, False):
-        store, _, read = mortal(skew_ms=skew_ms)
+def test_value_read_after_its_expiry_is_reported(skew_ms: float, wrong: bool) -> None:
+    """The checker uses the expiry that the read returns, or the requested TTL if it returns none."""
+    for returns_expiry in (True, False):
+        store, _, read = expiring_write(skew_ms=skew_ms)
         store.now_ms += 1000
         late = store.read()
         assert late.values == ()
-        late.values = read.values if told else (Seen(read.values[0].value),)
-        late.newest_only = not told
+        late.values = read.values if returns_expiry else (Seen(read.values[0].value),)
+        late.newest_only = not returns_expiry
         assert bool(found(store.history, "T4")) is wrong
 
 
@@ -131,7 +131,7 @@ def flushed() -> tuple[ModelStore, Operation, Operation]:
 
 
 def test_a_value_that_outlives_a_flush_is_reported() -> None:
-    """While something is wrong, once all is quiet; else at once."""
+    """Immediately if there is no fault, and otherwise once the cluster has settled."""
     store, before, read = flushed()
     history = store.finish()
     assert judge(history) == []
@@ -143,7 +143,7 @@ def test_a_value_that_outlives_a_flush_is_reported() -> None:
     assert found(history, "T5")
 
 
-def test_a_flush_that_was_refused_or_lost_with_its_node_hides_nothing_for_sure() -> None:
+def test_flush_that_was_refused_or_wiped_with_its_node_need_not_hide_values() -> None:
     for refused in (True, False):
         store, before, read = flushed()
         read.values = (Seen(before.value or b""),)
@@ -156,7 +156,7 @@ def test_a_flush_that_was_refused_or_lost_with_its_node_hides_nothing_for_sure()
         assert found(store.history, "T5") == []
 
 
-def test_a_clock_that_is_ahead_may_save_a_write_from_a_flush_it_has_not_heard_of() -> None:
+def test_write_on_a_fast_clock_may_survive_a_flush_that_its_node_missed() -> None:
     for skew_ms, reported in ((0, True), (100, False)):
         store = ModelStore(Setup(nodes=NODES, skew_ms=skew_ms))
         before = store.write()
@@ -168,14 +168,14 @@ def test_a_clock_that_is_ahead_may_save_a_write_from_a_flush_it_has_not_heard_of
         assert bool(found(history, "T5")) is reported
 
 
-def test_a_flush_does_not_excuse_the_loss_of_what_came_after_it() -> None:
+def test_flush_does_not_excuse_the_loss_of_a_later_write() -> None:
     store, _, _ = flushed()
     history = store.finish()
     everywhere(history, StoredSet(KEY))
     assert "D2" in invariants(judge(history))
 
 
-def test_a_flush_of_unknown_outcome_excuses_what_nodes_may_have_hidden_and_no_more() -> None:
+def test_flush_of_unknown_outcome_excuses_only_values_that_nodes_may_have_hidden() -> None:
     for is_hidden in (True, False):
         store, _, _ = flushed()
         (flush,) = store.history.flushes
@@ -187,18 +187,22 @@ def test_a_flush_of_unknown_outcome_excuses_what_nodes_may_have_hidden_and_no_mo
         assert ("D2" in invariants(judge(history))) is not is_hidden
 
 
-def test_an_expiry_that_a_node_holds_and_nobody_asked_for_is_reported() -> None:
+def test_stored_expiry_that_no_client_requested_is_reported() -> None:
     _, history, _ = with_siblings()
-    spoil_sets(history, "n1", lambda one: replace(one, values=(one.values[0]._replace(expires_at_ms=5),)))
+    spoil_sets(
+        history, "n1", lambda stored: replace(stored, values=(stored.values[0]._replace(expires_at_ms=5),))
+    )
     assert found(history, "T4")
 
 
-def test_a_newest_event_that_was_taken_from_above_living_values_is_reported() -> None:
-    """An expired value hides its older siblings, and was collected all the same."""
-    _, history, at = with_siblings()
+def test_collecting_the_newest_value_before_its_live_siblings_is_reported() -> None:
+    """An expired value hides its older siblings, so it must not be collected while they are live."""
+    _, history, ops = with_siblings()
     assert found(history, "T6") == []
-    oldest = min((at["v2"].dots[0], at["v3"].dots[0]), key=lambda dot: dot[1])
+    oldest = min((ops["v2"].dots[0], ops["v3"].dots[0]), key=lambda dot: dot[1])
     spoil_sets(
-        history, "n2", lambda one: replace(one, values=tuple(v for v in one.values if v.dot == oldest))
+        history,
+        "n2",
+        lambda stored: replace(stored, values=tuple(v for v in stored.values if v.dot == oldest)),
     )
     assert found(history, "T6")

@@ -1,4 +1,4 @@
-"""What nodes answer after their disks failed them."""
+"""The checkers of how nodes respond after disk faults."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sadik.sim.history import (
 from tests.sim.checkers.model_store import KEY, ModelStore, found, spoil_sets
 
 
-def test_rot_that_is_served_held_or_left_is_reported() -> None:
+def test_corruption_that_is_served_stored_or_not_repaired_is_reported() -> None:
     store = ModelStore()
     write = store.write()
     history = store.finish()
@@ -32,8 +32,8 @@ def test_rot_that_is_served_held_or_left_is_reported() -> None:
     spoil_sets(history, "n2", lambda _: StoredSet(KEY, write.dots, (StoredValue(write.dots[0], corrupt),)))
     assert found(history, "S4")
     spoil_sets(history, "n2", lambda _: StoredSet(KEY, readable=False))
-    (one,) = found(history, "S4")
-    assert "not repaired" in one.text
+    (violation,) = found(history, "S4")
+    assert "not repaired" in violation.text
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_rot_that_is_served_held_or_left_is_reported() -> None:
         ("split", ("n1",), False),
     ],
 )
-def test_an_error_that_is_taken_for_absence_is_reported(
+def test_read_error_treated_as_a_missing_key_is_reported(
     kind: FaultKind, nodes: tuple[str, ...], wrong: bool
 ) -> None:
     store = ModelStore()
@@ -57,8 +57,8 @@ def test_an_error_that_is_taken_for_absence_is_reported(
     assert bool(found(store.history, "S5")) is wrong
 
 
-def test_what_was_put_into_the_place_of_a_rotten_record_is_not_laid_to_the_error() -> None:
-    """The first request has n1 repaired from a replica that did not have the write either."""
+def test_corrupt_record_replaced_by_read_repair_excuses_an_empty_read() -> None:
+    """The first read repairs n1 from a replica that also lacks the write."""
     store = ModelStore()
     write = store.write()
     first = store.read()
@@ -77,11 +77,12 @@ def test_what_was_put_into_the_place_of_a_rotten_record_is_not_laid_to_the_error
         *[("n1", KEY, 1000, True), ("n1", KEY, -8, True)],
     ],
 )
-def test_a_hint_may_take_the_place_of_a_rotten_record_before_anybody_asks(
+def test_hint_may_replace_a_corrupt_record_before_any_read(
     node: str, key: bytes, late_ms: float, wrong: bool
 ) -> None:
-    """Found by a seed (rot/9000221): it came from a replica that did not have the write either. What did so
-    before the write was acknowledged may be the write itself.
+    """Found by seed rot/9000221: the hint came from a replica that also lacked the write.
+
+    A replacement before the write was acknowledged is no excuse, because it may be the write itself.
     """
     store = ModelStore()
     write = store.write()
@@ -93,7 +94,7 @@ def test_a_hint_may_take_the_place_of_a_rotten_record_before_anybody_asks(
 
 
 def acknowledged(kind: FaultKind, nodes: tuple[str, ...], detail: str = "") -> tuple[History, Operation]:
-    """A write by n1 and n2 amid a fault of some disks."""
+    """A write that n1 and n2 acknowledge during a disk fault on ``nodes``."""
     store = ModelStore()
     write = store.write()
     store.history.add(Fault(kind, write.start_ms - 1, write.end_ms + 1, nodes, detail=detail))
@@ -101,7 +102,7 @@ def acknowledged(kind: FaultKind, nodes: tuple[str, ...], detail: str = "") -> t
 
 
 @pytest.mark.parametrize(("invariant", "kind", "detail"), [("S6", "sync_failed", ""), ("S7", "full", "0")])
-def test_an_acknowledgement_by_a_disk_that_cannot_is_reported(
+def test_acknowledgement_by_a_failed_or_full_disk_is_reported(
     invariant: str, kind: FaultKind, detail: str
 ) -> None:
     history, write = acknowledged(kind, ("n1",), detail)
@@ -114,8 +115,8 @@ def test_an_acknowledgement_by_a_disk_that_cannot_is_reported(
     assert found(history, invariant) == []
 
 
-def test_an_acknowledgement_is_laid_to_the_engine_that_made_it() -> None:
-    """Primaries store in the data's engine, fallbacks in that of the hints."""
+def test_acknowledgement_is_attributed_to_the_engine_that_stored_the_write() -> None:
+    """Primaries write to the data engine, and fallbacks to the hint engine."""
     history, write = acknowledged("sync_failed", ("n1",), "hints")
     assert found(history, "S6") == []
     write.primaries, write.fallbacks = ("n2",), ("n1",)
@@ -123,10 +124,8 @@ def test_an_acknowledgement_is_laid_to_the_engine_that_made_it() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "wrong"), [(("n1",), False), (("n1", "n3"), True)])
-def test_an_acknowledgement_that_too_few_nodes_can_have_made_is_reported(
-    nodes: tuple[str, ...], wrong: bool
-) -> None:
-    """Where it names nobody."""
+def test_acknowledgement_with_too_few_healthy_disks_is_reported(nodes: tuple[str, ...], wrong: bool) -> None:
+    """The acknowledgement does not name its replicas."""
     cases: list[tuple[str, FaultKind, str]] = [("S6", "sync_failed", ""), ("S7", "full", "0")]
     for invariant, kind, detail in cases:
         history, write = acknowledged(kind, nodes, detail)
@@ -135,8 +134,8 @@ def test_an_acknowledgement_that_too_few_nodes_can_have_made_is_reported(
 
 
 @pytest.mark.parametrize(("detail", "wrong"), [("data", True), ("hints", False)])
-def test_primaries_store_in_the_engine_of_the_data_alone(detail: str, wrong: bool) -> None:
-    """Where the acknowledgement names nobody, and where the key lies is known."""
+def test_primaries_depend_only_on_the_data_engine(detail: str, wrong: bool) -> None:
+    """The acknowledgement does not name its replicas, but the key's primaries are known."""
     store = ModelStore()
     write = store.write()
     write.primaries = ()
@@ -147,8 +146,8 @@ def test_primaries_store_in_the_engine_of_the_data_alone(detail: str, wrong: boo
 
 
 @pytest.mark.parametrize(("kind", "wrong"), [("sync_failed", False), ("full", True)])
-def test_a_node_that_was_started_again_has_its_engine_opened_anew(kind: FaultKind, wrong: bool) -> None:
-    """By the end of another fault; a full disk stays full."""
+def test_restart_clears_a_failed_sync_but_not_a_full_disk(kind: FaultKind, wrong: bool) -> None:
+    """The end of another fault restarts the node, which reopens its engine."""
     history, write = acknowledged(kind, ("n1", "n3"), "" if kind == "sync_failed" else "0")
     write.primaries = ()
     invariant = "S6" if kind == "sync_failed" else "S7"
@@ -158,8 +157,8 @@ def test_a_node_that_was_started_again_has_its_engine_opened_anew(kind: FaultKin
 
 
 @pytest.mark.parametrize(("ended_ms", "wrong"), [(-2, True), (1, False)])
-def test_a_crash_that_came_later_took_nobody_out_of_reach(ended_ms: float, wrong: bool) -> None:
-    """n1 cannot store, and n3 is down, unless it died later, in the middle of an operation on its disk."""
+def test_node_is_reachable_until_its_delayed_crash_takes_effect(ended_ms: float, wrong: bool) -> None:
+    """n1 cannot store and n3 is down, unless n3 only crashed later, in the middle of a disk operation."""
     history, write = acknowledged("sync_failed", ("n1",))
     write.primaries = ()
     history.add(Fault("crash", write.start_ms - 3, write.end_ms + 5, ("n3",)))
@@ -167,19 +166,19 @@ def test_a_crash_that_came_later_took_nobody_out_of_reach(ended_ms: float, wrong
     assert bool(found(history, "S6")) is wrong
 
 
-def test_a_full_disk_with_room_for_a_little_may_acknowledge() -> None:
-    """What it acknowledges and does not keep is lost (S1, D2)."""
+def test_nearly_full_disk_may_acknowledge() -> None:
+    """If the acknowledged write does not persist, S1 and D2 report the loss."""
     history, _ = acknowledged("full", ("n1",), "100")
     assert found(history, "S7") == []
 
 
-def test_a_write_that_was_under_way_when_the_sync_failed_may_be_acknowledged() -> None:
+def test_write_in_flight_when_the_sync_failed_may_be_acknowledged() -> None:
     history, write = acknowledged("sync_failed", ("n1",))
     history.faults[0].start_ms = write.start_ms + 1
     assert found(history, "S6") == []
 
 
-def test_a_full_disk_that_stops_reads_or_goes_on_when_there_is_room_is_reported() -> None:
+def test_disk_full_error_on_a_read_or_after_space_is_freed_is_reported() -> None:
     store = ModelStore()
     read = store.read(outcome="refused", reason="OOM the disk is full")
     store.history.add(Fault("full", read.start_ms - 1, read.end_ms + 1, ("n1",)))
@@ -193,7 +192,7 @@ def test_a_full_disk_that_stops_reads_or_goes_on_when_there_is_room_is_reported(
     assert found(store.history, "S7")
 
 
-def test_a_node_alone_with_a_full_disk_refuses_plainly() -> None:
+def test_single_node_with_a_full_disk_must_refuse_definitely() -> None:
     store = ModelStore(Setup(nodes=("n1",)))
     write = store.refused(reason="OOM")
     store.history.add(Fault("full", write.start_ms - 1, write.end_ms + 1, ("n1",)))

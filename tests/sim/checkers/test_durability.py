@@ -1,4 +1,4 @@
-"""What a node has lost or made up when it opens its disk again."""
+"""The checkers of crash recovery: data that a node has lost or invented when it reopens its disk."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Durability = Literal["always", "interval", "never", "memory"]
 def describe_recovery(
     durability: Durability = "always", cause: FaultKind = "power_cut", later_ms: float = 100
 ) -> tuple[History, Operation, Recovery]:
-    """n1 acknowledged a write, and went down ``later_ms`` after; it has everything still."""
+    """n1 acknowledges a write, goes down ``later_ms`` later, and recovers all its data."""
     store = ModelStore(Setup(durability=durability))
     write = store.write()
     since_ms = write.end_ms + later_ms
@@ -55,12 +55,12 @@ def describe_recovery(
         ("always", "wiped", 0, False),
     ],
 )
-def test_a_loss_against_the_modes_promise_is_reported(
+def test_loss_that_the_durability_mode_forbids_is_reported(
     durability: Durability, cause: FaultKind, later_ms: float, wrong: bool
 ) -> None:
     history, write, recovery = describe_recovery(durability, cause, later_ms)
     recovery.sets = []
-    assert [one.operations for one in found(history, "S1")] == [(write.number,)] * wrong
+    assert [violation.operations for violation in found(history, "S1")] == [(write.number,)] * wrong
 
 
 @pytest.mark.parametrize(
@@ -70,8 +70,8 @@ def test_a_loss_against_the_modes_promise_is_reported(
         lambda write: StoredSet(KEY, (), (StoredValue((9, 9), write.value),)),
     ],
 )
-def test_what_is_known_or_shown_is_not_lost(change: Any) -> None:
-    """It may have been replaced since."""
+def test_write_is_not_lost_if_its_dot_or_its_value_is_recovered(change: Any) -> None:
+    """A later write may have superseded it."""
     history, write, recovery = describe_recovery()
     recovery.sets = [change(write)]
     assert found(history, "S1") == []
@@ -84,7 +84,7 @@ def test_an_older_version_and_an_unreadable_record_are_losses() -> None:
         assert found(history, "S1")
 
 
-def test_nothing_is_owed_of_what_was_not_acknowledged_there_or_is_gone_for_a_reason() -> None:
+def test_node_may_lack_a_write_that_it_did_not_acknowledge_or_lost_to_a_disk_fault() -> None:
     history, write, recovery = describe_recovery()
     recovery.sets = []
     assert found(history, "S1")
@@ -101,9 +101,10 @@ def test_nothing_is_owed_of_what_was_not_acknowledged_there_or_is_gone_for_a_rea
         assert found(history, "S1") == []
 
 
-def test_nothing_is_owed_of_a_key_that_others_hold_by_now() -> None:
-    """n1 may have given the key back: by a layout that counts when its disk is opened it is no primary."""
-    for owners, owed in (("n1", "n2", "n4"), True), (("n2", "n3", "n4"), False):
+def test_node_may_lack_a_key_of_which_it_is_no_longer_a_primary() -> None:
+    """n1 may have handed the key off: it is no primary in a layout that is active when it reopens its
+    disk."""
+    for owners, is_required in (("n1", "n2", "n4"), True), (("n2", "n3", "n4"), False):
         history, write, recovery = describe_recovery()
         recovery.sets = []
         placements = [
@@ -111,10 +112,10 @@ def test_nothing_is_owed_of_a_key_that_others_hold_by_now() -> None:
             Placement(write.end_ms + 1, -1, [Owners(KEY, owners)]),
         ]
         history.add(End(recovery.at_ms, owners=[Owners(KEY, owners)], placements=placements))
-        assert bool(found(history, "S1")) is owed
+        assert bool(found(history, "S1")) is is_required
 
 
-def test_what_an_earlier_power_cut_may_have_taken_is_not_owed_at_the_next() -> None:
+def test_loss_excused_by_an_earlier_power_cut_stays_excused_at_the_next() -> None:
     history, write, recovery = describe_recovery("interval", later_ms=500)
     recovery.sets = []
     assert found(history, "S1") == []
@@ -132,7 +133,7 @@ def test_what_an_earlier_power_cut_may_have_taken_is_not_owed_at_the_next() -> N
         StoredSet(KEY, ((1, 1),), (StoredValue((1, 1), encode_value(7, 7, KEY)),)),
     ],
 )
-def test_a_recovery_that_makes_things_up_is_reported(stored: StoredSet) -> None:
+def test_recovery_that_invents_data_is_reported(stored: StoredSet) -> None:
     history, _, recovery = describe_recovery()
     recovery.sets.append(stored)
     assert found(history, "S2")
@@ -146,6 +147,6 @@ def test_a_derived_file_that_changes_an_answer_is_reported() -> None:
     assert found(history, "S3")
     recovery.sets = []
     assert found(history, "S3")
-    # Rot at the end of a log may be a torn write to whoever opens it.
-    recovery.before = [replace(one, readable=False, entries=(), values=()) for one in recovery.before]
+    # Recovery may treat corruption at the end of a log as a torn write.
+    recovery.before = [replace(stored, readable=False, entries=(), values=()) for stored in recovery.before]
     assert found(history, "S3") == []

@@ -1,4 +1,4 @@
-"""The account of hints, spoiled in one place."""
+"""The checker of hint accounting, with one counter corrupted at a time."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from tests.sim.checkers.model_store import ModelStore, found, node_of, settled_h
         Hints(3, 2, 0, 1, 0),
     ],
 )
-def test_hints_that_went_another_way_are_reported(hints: Hints) -> None:
+def test_hints_that_were_not_delivered_exactly_once_are_reported(hints: Hints) -> None:
     history = settled_history()
     node_of(history, "n1").hints = hints
     assert found(history, "H1")
 
 
-def test_a_full_disk_may_lose_the_account_of_a_hint() -> None:
-    """It goes when it is delivered, and that cannot be written down."""
+def test_full_disk_excuses_a_hint_counted_as_dropped() -> None:
+    """The hint is removed when it is delivered, and the full disk cannot record that."""
     history = settled_history()
     node_of(history, "n1").hints = Hints(3, 2, 0, 1, 0)
     assert found(history, "H1")
@@ -35,7 +35,7 @@ def test_a_full_disk_may_lose_the_account_of_a_hint() -> None:
     assert found(history, "H1") == []
 
 
-def test_hints_may_end_otherwise_for_a_reason() -> None:
+def test_faults_and_hint_expiry_excuse_undelivered_hints() -> None:
     history = settled_history()
     node_of(history, "n1").hints = Hints(3, 1, 0, 1, 1)
     history.add(Fault("flip", 0, 0, nodes=("n1",)))

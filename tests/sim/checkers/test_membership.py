@@ -1,4 +1,4 @@
-"""What nodes say of each other, spoiled in one place: members, suspicions, actors and layouts."""
+"""The membership checkers: members, failure suspicions, actors and layouts, one corruption at a time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.sim.checkers.model_store import (
 )
 
 
-def test_nodes_of_different_layouts_or_of_one_too_late_are_reported() -> None:
+def test_missing_or_late_layout_agreement_is_reported() -> None:
     history = settled_history()
     node_of(history, "n2").layout_digest = "other"
     assert found(history, "M1")
@@ -52,7 +52,7 @@ def test_a_partition_without_its_primaries_is_reported(primaries: tuple[str, ...
     assert found(history, "M1")
 
 
-def test_a_suspicion_without_reason_is_reported_from_the_number_on_that_is_allowed() -> None:
+def test_false_suspicions_beyond_the_allowed_number_are_reported() -> None:
     history = settled_history()
     history.add(Suspicion("n1", "n2", LATER_MS, LATER_MS + 10))
     assert found(history, "M2")
@@ -66,8 +66,8 @@ def test_a_suspicion_without_reason_is_reported_from_the_number_on_that_is_allow
     assert found(history, "M2") == []
 
 
-def test_the_links_of_a_node_that_asks_to_be_born_may_end() -> None:
-    """Found by a seed (default/5014179): a split held up the birth of a node with an empty disk."""
+def test_links_may_drop_while_a_wiped_node_rejoins() -> None:
+    """Found by seed default/5014179: a network partition delayed the rejoin of a node with an empty disk."""
     history = settled_history()
     history.add(Suspicion("n1", "n2", LATER_MS, LATER_MS + 10))
     history.recoveries = [Recovery("n2", LATER_MS + 9, "wiped", LATER_MS - 2000, [])]
@@ -78,8 +78,8 @@ def test_the_links_of_a_node_that_asks_to_be_born_may_end() -> None:
     assert found(history, "M2")
 
 
-def test_links_that_cross_may_both_be_given_up_and_begin_anew() -> None:
-    """Found by a seed (flapping/9000510), when a split had healed."""
+def test_simultaneously_opened_links_may_both_drop_and_reconnect() -> None:
+    """Found by seed flapping/9000510, after a network partition had healed."""
     history = settled_history()
     history.add(Suspicion("n1", "n2", LATER_MS - 4000, LATER_MS - 5))
     history.add(again := Suspicion("n1", "n2", LATER_MS, LATER_MS + 16))
@@ -91,20 +91,20 @@ def test_links_that_cross_may_both_be_given_up_and_begin_anew() -> None:
     assert found(history, "M2"), "it had been up for a while"
 
 
-def test_a_node_that_is_down_and_not_noticed_is_reported() -> None:
+def test_undetected_crash_is_reported() -> None:
     history = settled_history()
     down = Fault("crash", WALL_MS - 5000, WALL_MS - 1000, nodes=("n3",))
     history.add(down)
     history.runs = []
     assert len(found(history, "M2")) == 2
-    for by in ("n1", "n2"):
-        history.add(Suspicion(by, "n3", down.start_ms + 500, down.end_ms))
+    for observer in ("n1", "n2"):
+        history.add(Suspicion(observer, "n3", down.start_ms + 500, down.end_ms))
     assert found(history, "M2") == []
     history.suspicions[0].end_ms = down.start_ms + 600
     assert len(found(history, "M2")) == 1
 
 
-def test_a_crash_that_waits_for_its_moment_is_none_before() -> None:
+def test_scheduled_crash_counts_only_once_the_node_has_stopped() -> None:
     history = settled_history()
     planned = Fault("crash", WALL_MS - 5000, WALL_MS - 1000, nodes=("n3",))
     history.add(planned)
@@ -115,7 +115,7 @@ def test_a_crash_that_waits_for_its_moment_is_none_before() -> None:
     assert found(history, "M2") == []
 
 
-def test_who_is_started_again_is_stopped_no_more() -> None:
+def test_restart_ends_a_pause() -> None:
     history = settled_history()
     history.add(stopped := Fault("pause", WALL_MS - 5000, WALL_MS - 1000, nodes=("n3",)))
     wall_ms = WALL_MS - 9000
@@ -127,7 +127,7 @@ def test_who_is_started_again_is_stopped_no_more() -> None:
     assert found(history, "M2") == []
 
 
-def test_what_a_slow_path_has_taken_arrives_long_after() -> None:
+def test_slow_link_excuses_a_suspicion_long_after_the_fault() -> None:
     history = settled_history()
     history.add(Fault("slow", WALL_MS - 9000, WALL_MS - 8000, ("n1",), ("n2",)))
     history.add(Suspicion("n2", "n1", LATER_MS, LATER_MS + 10))
@@ -136,7 +136,7 @@ def test_what_a_slow_path_has_taken_arrives_long_after() -> None:
     assert found(history, "M2") == []
 
 
-def test_an_incarnation_that_falls_is_reported_unless_a_disk_was_replaced() -> None:
+def test_decreasing_incarnation_is_reported_unless_a_disk_was_replaced() -> None:
     history = settled_history()
     history.add(MemberSeen("n1", "n2", 10, 5))
     history.add(MemberSeen("n1", "n2", 20, 5))
@@ -148,7 +148,7 @@ def test_an_incarnation_that_falls_is_reported_unless_a_disk_was_replaced() -> N
 
 
 @pytest.mark.parametrize(("node", "excused"), [("n1", True), ("n2", False)])
-def test_what_a_node_learned_of_others_may_be_lost_with_its_power(node: str, excused: bool) -> None:
+def test_power_cut_may_lose_what_a_node_learned_about_its_peers(node: str, excused: bool) -> None:
     history = settled_history()
     history.add(MemberSeen("n1", "n2", 10, 5))
     history.add(Fault("power_cut", 15, 15, nodes=(node,)))
@@ -156,11 +156,11 @@ def test_what_a_node_learned_of_others_may_be_lost_with_its_power(node: str, exc
     assert (found(history, "M3") == []) is excused
 
 
-def test_a_node_that_left_and_is_back_is_reported() -> None:
+def test_removed_node_that_is_still_a_member_is_reported() -> None:
     history = settled_history()
     history.add(Removed("n3", 0))
-    (one, _) = found(history, "M3")
-    assert "n1" in one.text
+    (violation, _) = found(history, "M3")
+    assert "n1" in violation.text
     for node in ("n1", "n2"):
         node_of(history, node).members = ("n1", "n2")
     assert found(history, "M3") == []
@@ -168,7 +168,7 @@ def test_a_node_that_left_and_is_back_is_reported() -> None:
     assert found(history, "M3")
 
 
-def test_an_actor_of_two_runs_and_two_runs_at_once_are_reported() -> None:
+def test_actor_shared_by_two_runs_and_overlapping_runs_are_reported() -> None:
     history = settled_history()
     history.runs[1].actors = history.runs[0].actors
     assert found(history, "M4")
@@ -181,11 +181,11 @@ def test_an_actor_of_two_runs_and_two_runs_at_once_are_reported() -> None:
     assert found(history, "M4") == []
 
 
-def test_a_layout_that_is_not_settled_in_the_end_or_was_forgotten_is_reported() -> None:
+def test_unfinished_rebalancing_and_lost_layout_change_are_reported() -> None:
     history = settled_history()
     node_of(history, "n2").settled = False
-    (one,) = found(history, "M5")
-    assert one.text == "rebalancing to layout version 2 has not finished on n2"
+    (violation,) = found(history, "M5")
+    assert violation.text == "rebalancing to layout version 2 has not finished on n2"
     history = settled_history()
     history.add(change := LayoutChange("join", ("n4",), WALL_MS, by="n3", outcome="done", version=2))
     assert found(history, "M5") == []
@@ -193,16 +193,16 @@ def test_a_layout_that_is_not_settled_in_the_end_or_was_forgotten_is_reported() 
     assert len(found(history, "M5")) == len(NODES)
 
 
-def test_owners_of_a_key_alone_are_judged() -> None:
-    """A node that is no primary owes nothing, but to hold nothing; whatever it held by an earlier layout."""
-    _, history, at = with_siblings()
+def test_only_the_primaries_of_a_key_are_checked_for_its_values() -> None:
+    """A node that is no primary must hold nothing of the key, whatever it held under an earlier layout."""
+    _, history, ops = with_siblings()
     assert history.end
     history.end.owners = [Owners(KEY, ("n1", "n2"))]
     history.end.placements = [
         Placement(0, 1, [Owners(KEY, ("n2", "n3"))]),
         Placement(1, -1, history.end.owners),
     ]
-    spoil_sets(history, "n3", lambda _: held(at["v1"]))
+    spoil_sets(history, "n3", lambda _: held(ops["v1"]))
     assert invariants(judge(history)) == ["M6"]
     spoil_sets(history, "n3", lambda _: None)
     assert judge(history) == []

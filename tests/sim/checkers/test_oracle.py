@@ -1,4 +1,4 @@
-"""The order of writes as clients know it, and histories without a fault."""
+"""The oracle's causal order of writes, as clients observe it, and fault-free histories."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ def key_history_of(store: ModelStore) -> KeyHistory:
 
 def below(key_history: KeyHistory, write: Operation) -> list[int]:
     return [
-        key_history.writes[place].number for place in bits(key_history.below[key_history.bit[write.number]])
+        key_history.writes[index].number for index in bits(key_history.below[key_history.bit[write.number]])
     ]
 
 
-def test_a_write_is_above_what_its_context_has_shown_and_what_that_was_above() -> None:
-    """The edges are what clients received, and paths count."""
+def test_write_transitively_supersedes_the_values_of_its_context() -> None:
+    """The edges of the order are the values that clients received, and the order is transitive."""
     store = ModelStore()
     first = store.write()
     other = store.write(client=2)
@@ -35,16 +35,16 @@ def test_a_write_is_above_what_its_context_has_shown_and_what_that_was_above() -
     assert below(key_history, third) == [first.number, other.number, second.number]
 
 
-def test_a_context_is_recognised_by_its_text_where_nobody_says_whose_it_is() -> None:
-    """A session of the client hands contexts back by itself."""
+def test_context_of_unknown_origin_is_matched_by_its_bytes() -> None:
+    """A client session passes contexts back automatically, so the history does not record their origin."""
     store = ModelStore()
     first = store.write()
     second = store.write(after=store.read(), context_of=-1)
     assert below(key_history_of(store), second) == [first.number]
 
 
-def test_a_blind_write_is_above_what_its_coordinator_held() -> None:
-    """Its acknowledgement tells what that was; a value that it did not hold stays beside it."""
+def test_blind_write_supersedes_what_its_coordinator_held() -> None:
+    """Its acknowledgement lists those versions. A value that the coordinator did not hold stays a sibling."""
     store = ModelStore()
     first = store.write()
     blind = store.blind()
@@ -54,8 +54,8 @@ def test_a_blind_write_is_above_what_its_coordinator_held() -> None:
     assert below(key_history_of(store), blind) == [first.number]
 
 
-def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None:
-    """A coordinator whose disk fails leaves its write to another one, so the write has two events."""
+def test_blind_write_may_supersede_a_write_if_it_covers_one_of_its_dots() -> None:
+    """A coordinator whose disk fails hands its write to another one, so the write has two dots."""
     store = ModelStore()
     first = store.write()
     blind = store.blind()
@@ -68,8 +68,9 @@ def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None
     assert key_history_of(store).maybe_replaces[key_history.bit[blind.number]] == 0
 
 
-def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> None:
-    """Absence is judged by what may be, presence by what is certain."""
+def test_blind_write_with_unknown_coverage_may_supersede_all_writes_before_its_end() -> None:
+    """A missing value is checked against the possible order, and a present value against the certain
+    order."""
     store = ModelStore()
     first = store.write()
     blind = store.blind(outcome="unknown")
@@ -86,15 +87,15 @@ def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> N
     assert key_history.maybe_replaces[key_history.bit[blind.number]] == 1 << key_history.bit[first.number]
 
 
-def test_a_refused_write_is_above_nothing() -> None:
+def test_refused_write_supersedes_nothing() -> None:
     store = ModelStore()
     store.write()
     refused = store.write(after=store.read(), outcome="refused")
     assert below(key_history_of(store), refused) == []
 
 
-def test_a_value_may_be_gone_in_the_last_millisecond_of_its_time_and_not_before() -> None:
-    """Clocks of nodes tell whole milliseconds: what is written at 0.7 for a second expires at 1000.0."""
+def test_value_may_expire_in_the_last_millisecond_of_its_ttl_and_not_before() -> None:
+    """Node clocks count whole milliseconds, so a value written at 0.7 with a TTL of 1 s expires at 1000.0."""
     store = ModelStore()
     store.write(start_ms=WALL_MS + 0.7, ttl_ms=1000.0)
     read = store.read(start_ms=WALL_MS + 1000.1, end_ms=WALL_MS + 1000.5)
@@ -105,18 +106,18 @@ def test_a_value_may_be_gone_in_the_last_millisecond_of_its_time_and_not_before(
 
 
 @given(st.lists(STEP, max_size=40))
-def test_nothing_is_wrong_with_a_perfect_store(steps: list[tuple[str, int, bytes]]) -> None:
-    """A checker that finds faults where there are none is of no use."""
+def test_fault_free_store_has_no_violations(steps: list[tuple[str, int, bytes]]) -> None:
+    """The checkers must not report false positives."""
     store = ModelStore()
     run(store, steps)
     assert judge(store.finish()) == []
 
 
 @given(st.lists(STEP, max_size=40), st.data())
-def test_nothing_is_wrong_where_outcomes_are_unknown_and_nothing_is_told(
+def test_unknown_outcomes_and_missing_metadata_cause_no_violations(
     steps: list[tuple[str, int, bytes]], data: st.DataObject
 ) -> None:
-    """What servers may leave unsaid makes checkers lenient, and never wrong."""
+    """Metadata that servers may omit makes the checkers more lenient, and never causes a false positive."""
     store = ModelStore()
     run(store, steps)
     history = store.finish()

@@ -1,4 +1,4 @@
-"""Reads and acknowledgements that quorums exclude, or let be."""
+"""The quorum checkers: which reads and acknowledgements the quorums allow."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.sim.checkers.model_store import FIVE, KEY, ModelStore, found
 
 
 def stale(setup: Setup | None = None, **fields: Any) -> tuple[ModelStore, Operation, Operation]:
-    """A read that shows nothing of what was acknowledged before."""
+    """A read that misses a previously acknowledged write."""
     store = ModelStore(setup)
     write = store.write(**{name: fields[name] for name in ("w", "pw") if name in fields})
     read = store.read(**{name: fields[name] for name in ("r", "pr") if name in fields})
@@ -23,8 +23,8 @@ def stale(setup: Setup | None = None, **fields: Any) -> tuple[ModelStore, Operat
 
 def test_a_stale_read_by_strict_quorums_is_reported() -> None:
     store, write, read = stale()
-    (one,) = found(store.history, "Q1")
-    assert one.operations == (read.number, write.number)
+    (violation,) = found(store.history, "Q1")
+    assert violation.operations == (read.number, write.number)
     assert staleness(Oracle(store.history)).stale == 0
 
 
@@ -39,7 +39,9 @@ def test_a_stale_read_by_strict_quorums_is_reported() -> None:
         (FIVE, {"pr": 1, "pw": 2, "r": 1}, False),
     ],
 )
-def test_quorums_that_need_not_meet_promise_nothing(setup: Setup | None, fields: Any, strict: bool) -> None:
+def test_quorums_that_need_not_overlap_allow_stale_reads(
+    setup: Setup | None, fields: Any, strict: bool
+) -> None:
     store, _, _ = stale(setup, **fields)
     assert bool(found(store.history, "Q1")) is strict
     assert staleness(Oracle(store.history)) == StaleReadCounts(int(not strict), int(not strict))
@@ -60,17 +62,18 @@ def test_quorums_that_need_not_meet_promise_nothing(setup: Setup | None, fields:
         ("eio", None, {}, True),
     ],
 )
-def test_faults_loosen_what_they_touch(
+def test_faults_relax_only_the_quorums_that_they_affect(
     kind: FaultKind, setup: Setup | None, fields: Any, strict: bool
 ) -> None:
-    """Fallbacks acknowledge for primaries that are away, unless PW asks for these or there is no fallback."""
+    """Fallbacks acknowledge for unreachable primaries, unless PW requires primaries or there is no
+    fallback."""
     store, write, read = stale(setup, **fields)
     store.history.add(Fault(kind, write.start_ms, read.end_ms, ("n1",), ("n2",)))
     assert bool(found(store.history, "Q1")) is strict
 
 
-def test_quorums_meet_whatever_operators_do_to_the_layout() -> None:
-    """The write had its quorum by both layouts that counted, and the read asked the nodes of one."""
+def test_quorums_overlap_during_layout_changes() -> None:
+    """The write reached its quorum in both active layouts, and the read asked the replicas of one."""
     store, write, read = stale(FIVE, pr=2, pw=2)
     history = store.finish()
     assert history.end
@@ -83,8 +86,8 @@ def test_quorums_meet_whatever_operators_do_to_the_layout() -> None:
 
 
 @pytest.mark.parametrize(("counted_ms", "strict"), [(-1, True), (1, False)])
-def test_a_node_that_is_taken_for_down_loosens_quorums_too(counted_ms: int, strict: bool) -> None:
-    """Until its gossip has been heard over the new link, which was there before the write."""
+def test_suspected_node_also_makes_quorums_sloppy(counted_ms: int, strict: bool) -> None:
+    """The node counts as down until its gossip arrives over the new link, which was up before the write."""
     store, write, _ = stale(FIVE)
     linked_ms = write.start_ms - 10
     store.history.add(Suspicion("n1", "n2", linked_ms - 10, linked_ms, write.start_ms + counted_ms))
@@ -100,26 +103,26 @@ def test_a_read_that_shows_what_replaced_the_write_is_not_stale() -> None:
     assert found(store.history, "Q1") == []
 
 
-def test_a_read_of_the_newest_value_alone_is_stale_if_that_was_replaced() -> None:
-    """What else there is it does not tell."""
+def test_newest_only_read_is_stale_if_its_value_was_replaced() -> None:
+    """Such a read does not reveal the other siblings."""
     store = ModelStore()
     first = store.read(newest_only=True)
     store.write()
-    one = store.read(newest_only=True)
+    early = store.read(newest_only=True)
     store.write(client=2)
     assert len(store.read(newest_only=True).values) == 2
-    store.history.operations[-1].values = one.values
+    store.history.operations[-1].values = early.values
     assert found(store.history, "Q1") == []
     store.write(after=store.read())
     late = store.read(newest_only=True)
-    late.values = one.values
-    assert [found_one.operations[0] for found_one in found(store.history, "Q1")] == [late.number]
+    late.values = early.values
+    assert [violation.operations[0] for violation in found(store.history, "Q1")] == [late.number]
     late.values = first.values
-    assert late.number in {found_one.operations[0] for found_one in found(store.history, "Q1")}
+    assert late.number in {violation.operations[0] for violation in found(store.history, "Q1")}
 
 
-def test_to_a_read_of_the_newest_value_alone_a_newer_delete_hides_what_it_has_not_seen() -> None:
-    """GET shows nothing where the newest is a tombstone; SADIK.GET would show the sibling."""
+def test_newest_only_read_may_be_empty_after_a_newer_concurrent_delete() -> None:
+    """GET returns nothing if the newest sibling is a tombstone. SADIK.GET would return the live sibling."""
     store = ModelStore()
     first = store.write()
     store.write(client=2)
@@ -131,20 +134,20 @@ def test_to_a_read_of_the_newest_value_alone_a_newer_delete_hides_what_it_has_no
     assert found(store.history, "Q1")
 
 
-def test_to_a_read_of_the_newest_value_alone_one_that_has_expired_hides_what_it_has_not_seen() -> None:
-    """As a delete at that time would."""
+def test_newest_only_read_may_be_empty_after_a_newer_sibling_expired() -> None:
+    """The expiry acts like a delete at that time."""
     store = ModelStore()
     store.write()
-    mortal = store.write(client=2, ttl_ms=5)
+    expiring = store.write(client=2, ttl_ms=5)
     late = store.read(newest_only=True)
     late.values = ()
-    late.start_ms, late.end_ms = mortal.end_ms + 10, mortal.end_ms + 12
+    late.start_ms, late.end_ms = expiring.end_ms + 10, expiring.end_ms + 12
     assert found(store.history, "Q1") == []
-    mortal.ttl_ms = 1000
+    expiring.ttl_ms = 1000
     assert found(store.history, "Q1")
 
 
-def strictly(**fields: Any) -> tuple[History, Operation]:
+def strict_write(**fields: Any) -> tuple[History, Operation]:
     store = ModelStore(FIVE)
     write = store.write(pw=2, node="n4", **fields)
     history = store.finish()
@@ -153,7 +156,7 @@ def strictly(**fields: Any) -> tuple[History, Operation]:
 
 
 def test_fallbacks_that_count_as_primaries_are_reported() -> None:
-    history, write = strictly()
+    history, write = strict_write()
     write.primaries, write.fallbacks = ("n1",), ("n4",)
     assert found(history, "Q3")
     write.primaries, write.fallbacks = ("n1", "n4"), ()
@@ -175,14 +178,14 @@ def test_fallbacks_that_count_as_primaries_are_reported() -> None:
 def test_an_acknowledgement_by_fewer_nodes_than_w_is_reported(
     fields: Any, own: tuple[str, ...], hinting: tuple[str, ...], wrong: bool
 ) -> None:
-    """Whatever its coordinator has counted."""
+    """This holds regardless of what the coordinator counted."""
     store = ModelStore(FIVE)
     write = store.write(**fields)
     write.primaries, write.fallbacks = own, hinting
     assert bool(found(store.finish(), "Q4")) is wrong
 
 
-def test_what_a_flush_has_hidden_need_not_be_stored() -> None:
+def test_write_hidden_by_a_flush_need_not_be_stored() -> None:
     store = ModelStore(FIVE)
     write = store.write()
     write.primaries = ()

@@ -1,4 +1,4 @@
-"""Who could have answered, by the timeline of faults."""
+"""Which nodes could have responded to a request, according to the fault timeline."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sadik.sim.history import Fault, Run
 from tests.sim.checkers.model_store import FIVE, WALL_MS, ModelStore, found
 
 EARLY_MS = WALL_MS - 500
-"""Nodes run, and nobody has asked for anything."""
+"""A time at which the nodes run and no request has been sent."""
 
 
 @pytest.mark.parametrize(
@@ -30,8 +30,13 @@ EARLY_MS = WALL_MS - 500
         ([Fault("split", EARLY_MS, nodes=("n4",), others=("n1", "n2"))], False),
     ],
 )
-def test_more_primaries_than_were_in_reach_are_reported(faults: list[Fault], wrong: bool) -> None:
-    """Where an acknowledgement names nobody; a fourth node may hand on to a third that reaches two."""
+def test_acknowledgement_by_more_primaries_than_were_reachable_is_reported(
+    faults: list[Fault], wrong: bool
+) -> None:
+    """The acknowledgement does not name its replicas.
+
+    A fourth node may forward the write to a third one that reaches two primaries.
+    """
     store = ModelStore(FIVE)
     store.write(pw=2, node="n4").primaries = ()
     history = store.finish()
@@ -41,8 +46,8 @@ def test_more_primaries_than_were_in_reach_are_reported(faults: list[Fault], wro
     assert bool(found(history, "Q3")) is wrong
 
 
-def test_a_node_that_is_started_before_its_fault_was_to_end_suffers_it_no_more() -> None:
-    """The end of another fault has started it."""
+def test_restart_ends_a_fault_early() -> None:
+    """The end of another fault has restarted the node."""
     store = ModelStore(FIVE)
     write = store.write()
     history = store.history
@@ -53,7 +58,7 @@ def test_a_node_that_is_started_before_its_fault_was_to_end_suffers_it_no_more()
     assert ReachableNodes(Oracle(history), write).down == set()
 
 
-def test_a_split_of_one_direction_keeps_question_or_answer_from_its_end() -> None:
+def test_one_way_partition_blocks_either_the_request_or_the_response() -> None:
     store = ModelStore(FIVE)
     write = store.write(node="n1")
     store.history.add(Fault("split", EARLY_MS, nodes=("n2",), others=("n1",)))
@@ -61,6 +66,6 @@ def test_a_split_of_one_direction_keeps_question_or_answer_from_its_end() -> Non
     assert not reach.linked("n1", "n2")
     assert not reach.linked("n2", "n1")
     assert reach.linked("n2", "n3")
-    # A third node that hears both may coordinate, if there is one.
+    # A third node that reaches both may coordinate, if there is one.
     assert reach.most(("n1", "n2"), FIVE.nodes) == 2
     assert reach.most(("n1", "n2"), ("n1", "n2")) == 1

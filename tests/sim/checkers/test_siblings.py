@@ -1,4 +1,4 @@
-"""Siblings that replace each other, and values that nobody wrote."""
+"""The checkers that detect superseded siblings, and values that no client wrote."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from sadik.sim.history import Seen, StoredSet, StoredValue
 from tests.sim.checkers.model_store import KEY, ModelStore, found, held, spoil_sets, with_siblings
 
 
-def test_a_value_beside_one_that_replaced_it_is_reported() -> None:
-    _, history, at = with_siblings()
+def test_value_returned_with_its_successor_is_reported() -> None:
+    _, history, ops = with_siblings()
     read = history.operations[-1]
-    read.values += (Seen(at["v1"].value or b""),)
-    (one,) = found(history, "D4")
-    assert one.operations == (read.number, at["v1"].number)
+    read.values += (Seen(ops["v1"].value or b""),)
+    (violation,) = found(history, "D4")
+    assert violation.operations == (read.number, ops["v1"].number)
 
 
 def test_a_stored_set_with_a_value_that_was_replaced_is_reported() -> None:
-    _, history, at = with_siblings()
-    spoil_sets(history, "n1", lambda _: held(at["v1"], at["v2"], at["v3"]))
+    _, history, ops = with_siblings()
+    spoil_sets(history, "n1", lambda _: held(ops["v1"], ops["v2"], ops["v3"]))
     assert found(history, "D4")
 
 
 def test_one_write_as_two_siblings_is_reported_unless_it_was_sent_twice() -> None:
-    """Two coordinators did it (Riak, kv#1046)."""
-    _, history, at = with_siblings()
+    """Two coordinators applied it (Riak, kv#1046)."""
+    _, history, ops = with_siblings()
     read = history.operations[-1]
     read.values += read.values[:1]
     assert found(history, "D4")
-    at["v2"].attempts = at["v3"].attempts = 2
+    ops["v2"].attempts = ops["v3"].attempts = 2
     assert found(history, "D4") == []
 
 
-def test_siblings_that_pile_up_under_two_writers_are_reported() -> None:
-    """Interleaved read-modify-write with clocks of servers alone."""
+def test_sibling_explosion_is_reported() -> None:
+    """It results from interleaved read-modify-write cycles with per-server vector clocks alone."""
     store = ModelStore()
     writes = [store.write()]
     for _ in range(5):
@@ -53,7 +53,7 @@ def test_siblings_that_pile_up_under_two_writers_are_reported() -> None:
         encode_value(1, 1, KEY, 40)[:-1] + b"g",
     ],
 )
-def test_a_value_that_nobody_wrote_there_is_reported(value: bytes) -> None:
+def test_value_never_written_to_the_key_is_reported(value: bytes) -> None:
     _, history, _ = with_siblings()
     history.operations[-1].values += (Seen(value),)
     assert found(history, "D5")
@@ -63,6 +63,6 @@ def test_a_value_that_nobody_wrote_there_is_reported(value: bytes) -> None:
 
 
 def test_a_value_that_is_read_before_it_was_written_is_reported() -> None:
-    _, history, at = with_siblings()
-    at["v1"].start_ms = at["read"].end_ms + 1
+    _, history, ops = with_siblings()
+    ops["v1"].start_ms = ops["read"].end_ms + 1
     assert found(history, "D5")

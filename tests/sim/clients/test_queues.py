@@ -1,4 +1,4 @@
-"""Requests about queues, as a node takes them."""
+"""Generated queue requests, run against a node."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from sadik.sim.shape import Shape
 from tests.sim.machines import ask, client, play
 
 
-def test_each_verb_notes_the_jobs_of_its_answer() -> None:
+def test_each_verb_records_the_jobs_in_its_reply() -> None:
     async def scenario(cluster: SimCluster) -> None:
-        one = client(cluster)
+        sim_client = client(cluster)
 
-        async def jobs(verb: str, place: int = 0) -> tuple[bytes, ...]:
-            request = await ask(cluster, one, one.use_queue(0, verb, place))
+        async def jobs(verb: str, index: int = 0) -> tuple[bytes, ...]:
+            request = await ask(cluster, sim_client, sim_client.use_queue(0, verb, index))
             assert request.outcome == "done", request.reason
             return request.jobs
 
-        pushed = [job for place in (0, QUEUES, 0) for job in await jobs("push", place)]
+        pushed = [job for index in (0, QUEUES, 0) for job in await jobs("push", index)]
         assert len(set(pushed)) == 3
         assert await jobs("browse") == tuple(pushed)
         assert await jobs("browse", 1) == ()

@@ -1,4 +1,4 @@
-"""A simulated client that works as programs with the Python client's sessions do."""
+"""The simulated client that uses the Python client's sessions, as applications do."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from sadik.sim.shape import Shape
 from tests.sim.machines import ask, client, play
 
 
-def test_a_session_goes_on_with_another_node_and_knows_what_it_has_written() -> None:
+def test_session_fails_over_to_another_node_and_reads_its_own_writes() -> None:
     async def scenario(cluster: SimCluster) -> None:
-        one = client(cluster, SessionClient, entropy=SeededEntropy(1))
+        sim_client = client(cluster, SessionClient, entropy=SeededEntropy(1))
         for victim in cluster.nodes.values():
-            await ask(cluster, one, one.take(Step(0, 0, "put", (1,))))
+            await ask(cluster, sim_client, sim_client.take(Step(0, 0, "put", (1,))))
             victim.kill()
-            read = await ask(cluster, one, one.read(0, b"k1"))
+            read = await ask(cluster, sim_client, sim_client.read(0, b"k1"))
             assert read.outcome == "done", read.reason
-            written = [each for each in one._journal.history.operations if each.kind == "write"]
+            written = [op for op in sim_client._journal.history.operations if op.kind == "write"]
             assert [value.value for value in read.values] == [written[-1].value]
             assert len(written[-1].context_given) > 0 or len(written) == 1
             victim.start()
@@ -28,14 +28,14 @@ def test_a_session_goes_on_with_another_node_and_knows_what_it_has_written() -> 
     play(Shape(nodes=3), scenario)
 
 
-def test_a_program_may_hand_back_a_context_of_its_own() -> None:
-    """An empty one makes a sibling; the session is on record, so that its promises are judged."""
+def test_program_may_pass_an_explicit_context() -> None:
+    """An empty context creates a sibling. The history records the session, so its guarantees are checked."""
 
     async def scenario(cluster: SimCluster) -> None:
-        one = client(cluster, SessionClient, entropy=SeededEntropy(1))
-        assert one._journal.history.sessions == [Session(0)]
+        sim_client = client(cluster, SessionClient, entropy=SeededEntropy(1))
+        assert sim_client._journal.history.sessions == [Session(0)]
         for verb in ("put", "forge"):
-            await ask(cluster, one, one.take(Step(0, 0, verb, (1,))))
-        assert len((await ask(cluster, one, one.read(0, b"k1"))).values) == 2
+            await ask(cluster, sim_client, sim_client.take(Step(0, 0, verb, (1,))))
+        assert len((await ask(cluster, sim_client, sim_client.read(0, b"k1"))).values) == 2
 
     play(Shape(nodes=1, n=1), scenario)

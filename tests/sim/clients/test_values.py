@@ -1,4 +1,4 @@
-"""Values that name their writers."""
+"""Test values that encode which client wrote them."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def test_a_value_names_its_writer(client: int, seq: int, key: bytes, bytes_min: 
 
 
 @given(st.data())
-def test_a_damaged_value_names_nobody(data: st.DataObject) -> None:
-    """A checker must tell rot from a value."""
+def test_damaged_value_does_not_decode(data: st.DataObject) -> None:
+    """A checker must distinguish corruption from a valid value."""
     value = bytearray(encode_value(3, 4, b"a key", 40))
     value[data.draw(st.integers(0, len(value) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     assert decode_value(bytes(value)) is None

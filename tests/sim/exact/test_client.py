@@ -1,4 +1,4 @@
-"""A client of the exact bucket writes down what it was told, in the form of the model."""
+"""The client of the strongly consistent bucket records its replies in the format of the model."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from sadik.sim.profiles.run_plan import Disturbance
 from tests.sim.exact.plans import plan_of
 
 
-def test_each_way_notes_its_replies():
+def test_each_way_of_sending_records_its_replies():
     result = run_plan(
         plan_of(
             (0.0, 0, "http", "SET @a x"),
@@ -28,9 +28,9 @@ def test_each_way_notes_its_replies():
     assert {request.outcome for request in requests} == {"done"}
 
 
-def test_a_silent_node_leaves_the_outcome_unknown_and_a_dead_one_refuses():
+def test_paused_node_gives_an_unknown_outcome_and_crashed_node_a_refusal():
     steps = [(at_s, node, "pipeline", "INCR @n") for at_s, node in ((0.0, 0), (0.2, 0), (1.3, 1))]
     faults = Disturbance("pause", 0.1, 0.9, (0,)), Disturbance("crash", 1.2, 0.3, (1,), (), 1)
     result = run_plan(plan_of(*steps, faults=faults, horizon_s=2.0))
     assert result.clean, result.violations
-    assert [one.outcome for one in result.history.exact[:3]] == ["done", "unknown", "refused"]
+    assert [request.outcome for request in result.history.exact[:3]] == ["done", "unknown", "refused"]

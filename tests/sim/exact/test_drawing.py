@@ -1,4 +1,4 @@
-"""The plans of the profile exact."""
+"""The plans that the profile ``exact`` generates."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sadik.sim.profiles.run_plan import decode_plan, encode_plan
 SEEDS = range(120)
 
 
-def test_plans_have_every_fault_and_every_way_and_survive_being_written_down():
+def test_plans_cover_every_fault_and_way_of_sending_and_round_trip():
     plans = [draw_plan(seed, "exact", operations=20) for seed in SEEDS]
     assert {disturbance.kind for plan in plans for disturbance in plan.disturbances} == set(
         PROFILES["exact"].faults
@@ -23,7 +23,7 @@ def test_plans_have_every_fault_and_every_way_and_survive_being_written_down():
     assert all(decode_plan(encode_plan(plan)) == plan for plan in plans)
 
 
-def test_plans_stay_within_the_promise():
+def test_plans_stay_within_the_guarantees_of_the_bucket():
     for seed in SEEDS:
         plan = draw_plan(seed, "exact", operations=20)
         kinds = {disturbance.kind for disturbance in plan.disturbances}

@@ -1,4 +1,4 @@
-"""Runs with an exact bucket: the guard of losses, the looks at the replicas, and some seeds."""
+"""Runs with a strongly consistent bucket: the limit on disk losses, the replica checks, and some seeds."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def wipes(second_s):
 
 
 @pytest.mark.parametrize(("second_s", "struck"), [(0.55, 1), (6.0, 2)])
-def test_a_second_node_loses_its_disk_only_when_the_voters_are_whole_again(second_s, struck):
+def test_second_disk_is_wiped_only_after_the_voters_have_recovered(second_s, struck):
     result = run_plan(plan_of(WRITE, faults=wipes(second_s)))
     assert result.clean, result.violations
     assert result.counts["fault wiped"] == struck
@@ -44,7 +44,7 @@ def test_replicas_that_differ_are_a_violation(monkeypatch):
 def test_seeds_are_clean(seed):
     result = run_seed(seed, "exact")
     assert result.clean, result.violations
-    assert sum(one.outcome == "done" for one in result.history.exact) > 50
+    assert sum(request.outcome == "done" for request in result.history.exact) > 50
 
 
 def test_a_replay_is_the_same_run_and_names_the_messages():

@@ -17,6 +17,6 @@ def test_a_balancer_costs_a_hop_and_a_client_that_knows_the_layout_saves_one() -
 
     balancer, node, layout = measure(scenario, steady(nodes=6, sync="never"), link=Constant(1))
     assert layout == pytest.approx(4, abs=0.2)
-    # Half of the nodes have no copy.
+    # Half of the nodes hold no replica of a given key.
     assert node == pytest.approx(5, abs=0.4)
     assert balancer == pytest.approx(node + 2, abs=0.4)

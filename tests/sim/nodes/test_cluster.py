@@ -1,4 +1,4 @@
-"""What is seen of a simulated cluster as a whole."""
+"""The cluster-wide state that a simulated cluster exposes."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from sadik.sim.shape import LARGE_NODES, Shape
 from tests.sim.machines import ask, client, play
 
 
-def test_replicas_differ_until_who_was_away_has_heard_of_it() -> None:
+def test_replicas_differ_until_a_restarted_node_has_caught_up() -> None:
     async def scenario(cluster: SimCluster) -> None:
-        away = cluster.nodes["n3"]
-        away.kill()
-        one = client(cluster)
+        restarted = cluster.nodes["n3"]
+        restarted.kill()
+        sim_client = client(cluster)
         await cluster.wait_until(cluster.is_agreed, "the others know", 60)
         assert not cluster.is_ready()
-        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
-        # Who does not serve is left out.
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "set", (1,))))
+        # Nodes that are not serving are not compared.
         assert cluster.differences(rot=False) == []
         assert cluster.hints() > 0
-        away.start()
-        await cluster.wait_until(lambda: away.up, "it serves", 60)
+        restarted.start()
+        await cluster.wait_until(lambda: restarted.up, "it serves", 60)
         assert cluster.differences(rot=False) == [b"k1"]
         await cluster.wait_until(lambda: not cluster.differences(rot=False), "it has heard", 60)
         await cluster.wait_until(lambda: not cluster.hints(), "no hint is left", 60)
@@ -44,10 +44,10 @@ def test_a_node_that_never_comes_back_is_not_waited_for() -> None:
     play(Shape(nodes=3), scenario)
 
 
-def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
+def test_key_is_stored_on_the_first_nodes_of_its_preference_list() -> None:
     async def scenario(cluster: SimCluster) -> None:
-        one = client(cluster)
-        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        sim_client = client(cluster)
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "set", (1,))))
         await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
         order = cluster.preference(b"k1")
         assert sorted(order) == sorted(cluster.nodes)
@@ -58,20 +58,20 @@ def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
 
 
 def test_disks_of_a_formed_cluster_are_copies() -> None:
-    """What one world does to them no other one sees."""
+    """Changes in one simulation are invisible to the others."""
     shape = Shape(nodes=1, n=1)
-    one, other = formed_disks(shape)["n1"], formed_disks(shape)["n1"]
-    for path in one.paths():
-        one.remove(path)
-    assert not one.paths()
-    assert other.paths()
+    first, second = formed_disks(shape)["n1"], formed_disks(shape)["n1"]
+    for path in first.paths():
+        first.remove(path)
+    assert not first.paths()
+    assert second.paths()
 
 
 @pytest.mark.deep
 def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(monkeypatch) -> None:
     plans, pairs, connect = [], set(), Network._new_stream_pair
 
-    def place(task):
+    def counting_placement(task):
         plans.append(len(task.nodes))
         return balanced.place(task).tolist()
 
@@ -83,14 +83,14 @@ def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(mon
     async def scenario(cluster: SimCluster) -> None:
         assert not cluster.is_moving()
         assert not cluster.in_doubt()
-        one = client(cluster)
-        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        sim_client = client(cluster)
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "set", (1,))))
         await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
         holders = {node.name for node in cluster.up() if b"k1" in cluster.stored_sets(node.node)}
         assert holders == set(cluster.preference(b"k1")[:3])
 
     monkeypatch.setattr(Network, "_new_stream_pair", note_pair)
-    shape = Shape(nodes=LARGE_NODES, r=1, zones=3, placement=place)
+    shape = Shape(nodes=LARGE_NODES, r=1, zones=3, placement=counting_placement)
     formed_disks(shape)
     assert (plans, len(pairs)) == ([LARGE_NODES], LARGE_NODES - 1)
     play(shape, scenario)

@@ -1,4 +1,4 @@
-"""Turns of a node's event loop that touch too much fail a run, which names the step."""
+"""An event loop turn that touches too many entries fails the run, and the violation names the code."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from sadik.sim.profiles.run import run_plan
 from sadik.sim.runtime.loop import Process, VirtualLoop
 
 
-def test_a_turn_is_counted_from_its_beginning_and_told_once() -> None:
-    loop, told = VirtualLoop(), list[str]()
+def test_touches_are_counted_per_turn_and_reported_once() -> None:
+    loop, reports = VirtualLoop(), list[str]()
     process = Process("n1.1")
-    counted = TurnCounter(loop, process, told.append)
+    counted = TurnCounter(loop, process, reports.append)
     table = CountingDict({number: number for number in range(TOUCHED_MAX)}, counted.touch, "buckets")
 
     def walk(times: int) -> None:
@@ -32,20 +32,21 @@ def test_a_turn_is_counted_from_its_beginning_and_told_once() -> None:
     walk(3)
     assert counted.most == 0, "somebody else looks at it"
     process.context.run(lambda: sum(table.keys()))
-    assert (counted.most, told) == (TOUCHED_MAX, [])
+    assert (counted.most, reports) == (TOUCHED_MAX, [])
     loop.turns += 1
     process.context.run(counted.touch, KEYS_READ, KEYS_PER_ITEM * TOUCHED_MAX)
-    assert not told
+    assert not reports
     process.context.run(walk, 3)
-    assert len(told) == 1
-    assert told[0].startswith(
+    assert len(reports) == 1
+    assert reports[0].startswith(
         f"one event loop turn of n1.1 touches {KEYS_PER_ITEM * TOUCHED_MAX} keys read, "
     )
     loop.close()
 
 
 def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a bound for a small crowd; the seed is clean as long as nobody does."""
+    """The limit is lowered to suit a small number of buckets. The seed is clean unless a request scans
+    them."""
     monkeypatch.setattr(effort, "TOUCHED_MAX", 1200)
     plan = draw_plan(1, "calm", nodes=3, operations=20)
     plan = replace(plan, shape=replace(plan.shape, crowd=1300))
@@ -55,13 +56,13 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     monkeypatch.setattr("sadik.node.node.ContextOperations", lambda *_: SimpleNamespace(run=lambda *_: None))
     write = sadik_commands._write
 
-    def careless(call: Any, *rest: Any) -> Any:
-        assert all(one.name for one in call.server.node.store.buckets.by_name.values())
+    def scanning_write(call: Any, *rest: Any) -> Any:
+        assert all(bucket.name for bucket in call.server.node.store.buckets.by_name.values())
         return write(call, *rest)
 
-    monkeypatch.setattr(sadik_commands, "_write", careless)
+    monkeypatch.setattr(sadik_commands, "_write", scanning_write)
     found = run_plan(plan).violations
     assert found
-    assert {one.invariant for one in found} == {"L2"}
+    assert {violation.invariant for violation in found} == {"L2"}
     assert "buckets" in found[0].text
     assert "commands.handlers.sadik_commands." in found[0].text

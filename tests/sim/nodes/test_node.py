@@ -1,4 +1,4 @@
-"""A simulated machine: what is left of a node that is killed, loses its power, or is paused."""
+"""A simulated machine: what survives when its node is killed, loses power, or is paused."""
 
 from __future__ import annotations
 
@@ -17,13 +17,11 @@ LAZY = Shape(nodes=1, n=1, sync="never")
 
 
 @pytest.mark.parametrize(("power", "left"), [(True, {b"k1"}), (False, set())])
-def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_power_what_it_never_synced(
-    power: bool, left: set[bytes]
-) -> None:
+def test_kill_keeps_unsynced_writes_and_power_cut_loses_them(power: bool, left: set[bytes]) -> None:
     async def scenario(cluster: SimCluster) -> set[bytes]:
         (node,) = cluster.nodes.values()
-        one = client(cluster)
-        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        sim_client = client(cluster)
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "set", (1,))))
         if power:
             node.kill()
         else:
@@ -36,7 +34,7 @@ def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_powe
     assert play(LAZY, scenario) == left
 
 
-def test_a_node_that_cannot_open_its_disk_ends_and_says_why() -> None:
+def test_node_that_cannot_open_its_disk_exits_with_the_reason() -> None:
     async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
         node.kill()
@@ -52,25 +50,24 @@ def test_a_node_that_cannot_open_its_disk_ends_and_says_why() -> None:
     play(LAZY, scenario)
 
 
-def test_a_paused_node_answers_when_it_goes_on() -> None:
-    """It is alive, and nobody is told anything."""
+def test_paused_node_responds_after_it_resumes() -> None:
+    """Its process stays alive, so the client gets no error in the meantime."""
 
     async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
-        one = client(cluster)
+        sim_client = client(cluster)
         node.pause()
         assert (node.alive, cluster.up()) == (True, [])
         cluster.loop.call_later(0.2, node.resume)
         began_s = cluster.loop.now_s
-        read = await ask(cluster, one, one.read(0, b"k"))
+        read = await ask(cluster, sim_client, sim_client.read(0, b"k"))
         assert read.outcome == "done"
         assert cluster.loop.now_s - began_s >= 0.2
 
     play(LAZY, scenario)
 
 
-def test_a_wiped_disk_is_of_another_life() -> None:
-    """Its node mints under an actor that it never had."""
+def test_wiped_node_rejoins_with_a_new_actor() -> None:
 
     async def scenario(cluster: SimCluster) -> None:
         node = cluster.nodes["n3"]

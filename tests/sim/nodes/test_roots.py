@@ -1,4 +1,4 @@
-"""Merkle roots, kept and built anew."""
+"""Incrementally maintained Merkle roots, compared with roots rebuilt from the data."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from sadik.sim.shape import Shape
 from tests.sim.machines import ask, client, play
 
 
-def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None:
+def test_tree_that_missed_a_write_differs_from_the_rebuilt_root() -> None:
     async def scenario(cluster: SimCluster) -> None:
         node = cluster.nodes["n1"]
-        one = client(cluster)
+        sim_client = client(cluster)
         trees = node.node.trees
         await cluster.wait_until(lambda: trees.are_built, "trees are built", 60)
         assert merkle_roots(node.node) == ()
-        await ask(cluster, one, one.take(Step(0, 0, "mset", tuple(range(20)))))
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "mset", tuple(range(20)))))
         roots = merkle_roots(node.node)
         assert len(roots) > 5
         assert all(root.kept == root.rebuilt for root in roots)
         node.node.store.trees = None
-        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        await ask(cluster, sim_client, sim_client.take(Step(0, 0, "set", (1,))))
         assert sum(root.kept != root.rebuilt for root in merkle_roots(node.node)) == 1
 
     play(Shape(nodes=3), scenario)

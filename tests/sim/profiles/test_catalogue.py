@@ -7,6 +7,6 @@ import pytest
 from sadik.sim.profiles.drawing import draw_plan
 
 
-def test_a_profile_needs_the_machines_that_it_cuts_off() -> None:
+def test_profile_needs_enough_nodes_for_its_faults() -> None:
     with pytest.raises(ValueError, match="profile sloppy needs at least 4 nodes"):
         draw_plan(1000, "sloppy", nodes=2)

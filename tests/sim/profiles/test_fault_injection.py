@@ -1,4 +1,4 @@
-"""Faults as the history has them."""
+"""How injected faults are recorded in the history."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from sadik.sim.profiles.run import run_plan
 from sadik.sim.profiles.run_plan import Disturbance, Step
 
 
-def test_each_failed_sync_is_on_record() -> None:
-    """Found by a seed (default/9103921): where one fault's time was not over, a second sync that failed took
-    the place of the first, and nobody knew any more why a node had refused to write before.
+def test_each_failed_sync_is_recorded() -> None:
+    """Found by seed default/9103921.
+
+    A second failed sync during the first fault's period overwrote the first in the history, which left the
+    node's earlier refusals unexplained.
     """
     faults = (
         Disturbance("sync_failed", 0.1, 1.4, (0,), amount=2),
@@ -27,10 +29,8 @@ def test_each_failed_sync_is_on_record() -> None:
     assert [100 < failed[0] < 500, 700 < failed[1] < 1500] == [True, True], failed
 
 
-def test_who_is_stopped_again_in_another_life_stays_so() -> None:
-    """Found by a seed (default/40014274): the end of a pause woke the process that had been started, and
-    stopped, since then.
-    """
+def test_end_of_an_old_pause_does_not_resume_a_restarted_and_paused_node() -> None:
+    """Found by seed default/40014274."""
     faults = (
         Disturbance("pause", 0.1, 1.9, (0,)),
         Disturbance("crash", 0.4, 0.1, (0,), amount=1),
@@ -42,5 +42,7 @@ def test_who_is_stopped_again_in_another_life_stays_so() -> None:
     stopped = result.history.faults[-1]
     seen = [suspicion for suspicion in result.history.suspicions if suspicion.start_ms > stopped.start_ms]
     assert stopped.kind == "pause"
-    assert {one.by for one in seen if one.node == stopped.nodes[0]} == {*plan.shape.names} - {*stopped.nodes}
-    assert all(one.end_ms >= stopped.end_ms for one in seen), seen
+    assert {suspicion.by for suspicion in seen if suspicion.node == stopped.nodes[0]} == {
+        *plan.shape.names
+    } - {*stopped.nodes}
+    assert all(suspicion.end_ms >= stopped.end_ms for suspicion in seen), seen

@@ -1,4 +1,4 @@
-"""The last phase: all is well again, and clients read what there is."""
+"""The final phase: all faults are healed, and clients read the final state."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 
 
-def test_the_last_reads_are_of_primaries() -> None:
-    """A sloppy one may show nothing of what was acknowledged: seed 100568, where n5 had lost sight of n3."""
+def test_final_reads_require_all_live_primaries() -> None:
+    """A sloppy read may miss acknowledged writes, as in seed 100568, where n5 had lost contact with n3."""
     for lost, primaries in ((), 3), ((2,), 2):
         history = run_plan(replace(draw_plan(5), disturbances=(), lost=lost)).history
         last = [
             operation for operation in history.operations if operation.start_ms >= history.phases[-1].start_ms
         ]
         assert last
-        assert all((one.r, one.pr) == (primaries, primaries) for one in last)
+        assert all((read.r, read.pr) == (primaries, primaries) for read in last)

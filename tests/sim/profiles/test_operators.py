@@ -1,5 +1,4 @@
-"""Operators at work: changes of the layout that are drawn, and what weeks bring, such as nodes replaced,
-buckets made and limits raised."""
+"""Operator actions: generated layout changes, replaced nodes, many buckets and raised limits."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from sadik.sim.shape import MIB, Shape
 
 @pytest.mark.parametrize("power_cut", [False, True])
 def test_a_cluster_whose_nodes_were_all_replaced_starts_again(power_cut: bool) -> None:
-    """What a JOIN told of the layout is on no disk otherwise, and nobody is left who knows it."""
+    """Each node must persist the layout that it learned from a JOIN, because no original node is left."""
     loop = VirtualLoop(random.Random("replaced"))
     shape = Shape(nodes=3)
 
@@ -73,7 +72,7 @@ def test_a_node_comes_back_to_a_cluster_of_many_buckets() -> None:
     run(scenario(), lambda: loop)
 
 
-def test_a_value_that_others_do_not_take_yet_breaks_no_links() -> None:
+def test_value_above_the_size_limit_of_peers_breaks_no_links() -> None:
     loop = VirtualLoop(random.Random("limits"))
     shape = Shape(nodes=3)
 
@@ -91,55 +90,55 @@ def test_a_value_that_others_do_not_take_yet_breaks_no_links() -> None:
         )
         first.start()
         await cluster.wait_until(cluster.is_ready, "it is back", 60)
-        before = sum(one.reconnects for one in second.node.transport.statistics())
+        before = sum(link.reconnects for link in second.node.transport.statistics())
         reader, writer = await asyncio.open_connection(*first.address)
         value = b"x" * (3 * MIB)
         writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n%s\r\n" % (len(value), value))
         await reader.readline()
         writer.close()
         await asyncio.sleep(60)
-        return sum(one.reconnects for one in second.node.transport.statistics()) - before
+        return sum(link.reconnects for link in second.node.transport.statistics()) - before
 
     breaks = run(scenario(), lambda: loop)
     assert breaks == 0
 
 
-def test_changes_fit_the_layout_that_the_ones_before_make() -> None:
-    """However many are refused, there are nodes for all replicas."""
+def test_generated_changes_are_valid_for_the_layout_of_the_preceding_ones() -> None:
+    """However many changes are refused, enough nodes remain for all replicas."""
     seen = set()
     for seed in range(300):
         shape = Shape(nodes=3 + seed % 3, spares=2)
         changes = draw_rearrangements(random.Random(seed), 4, shape, 4.0, ())
-        inside = set(range(shape.nodes))
+        in_layout = set(range(shape.nodes))
         assert 1 <= len(changes) <= 4
         assert sum(change.action == "leave" for change in changes) <= shape.nodes - shape.replicas
-        for one in changes:
-            seen.add(one.action)
-            assert 0 < one.at_s < 4
-            assert (one.node in inside) is (one.action not in ("join", "revert"))
-            if one.action in ("leave", "replace"):
-                inside.remove(one.node)
-            if one.action in ("join", "replace"):
-                inside.add(one.other if one.action == "replace" else one.node)
-            assert len(inside) >= shape.replicas
+        for change in changes:
+            seen.add(change.action)
+            assert 0 < change.at_s < 4
+            assert (change.node in in_layout) is (change.action not in ("join", "revert"))
+            if change.action in ("leave", "replace"):
+                in_layout.remove(change.node)
+            if change.action in ("join", "replace"):
+                in_layout.add(change.other if change.action == "replace" else change.node)
+            assert len(in_layout) >= shape.replicas
     assert seen == {"join", "leave", "weight", "replace", "revert"}
 
 
 def test_operators_replace_nodes_that_are_down() -> None:
     down = Disturbance("crash", 0.0, 4.0, (1,))
     drawn = [draw_rearrangements(random.Random(seed), 1, Shape(spares=1), 4.0, [down]) for seed in range(100)]
-    replaced = [one.node for (one,) in drawn if one.action == "replace"]
+    replaced = [change.node for (change,) in drawn if change.action == "replace"]
     assert replaced.count(1) > len(replaced) / 2
 
 
-def carried_out(*changes: Rearrangement, nodes: int = 4) -> Result:
+def run_changes(*changes: Rearrangement, nodes: int = 4) -> Result:
     """A run without data or faults."""
     plan = draw_plan(1, "moves", nodes=nodes, faults=False)
     return run_plan(replace(plan, steps=(), rearrangements=changes, lost=()))
 
 
-def test_operators_are_answered_and_the_layout_follows() -> None:
-    result = carried_out(
+def test_layout_changes_are_acknowledged_and_applied() -> None:
+    result = run_changes(
         Rearrangement(0.1, "join", 4, asked=2),
         Rearrangement(2.5, "leave", 0, asked=5),
     )
@@ -152,8 +151,8 @@ def test_operators_are_answered_and_the_layout_follows() -> None:
     assert {node.members for node in result.history.end.nodes} == {("n2", "n3", "n4", "n5")}
 
 
-def test_an_operator_who_is_refused_is_told_why() -> None:
-    result = carried_out(Rearrangement(0.1, "join", 0))
+def test_refused_layout_change_records_its_reason() -> None:
+    result = run_changes(Rearrangement(0.1, "join", 0))
     assert result.violations == []
-    (one,) = result.history.layout_changes
-    assert (one.outcome, one.reason) == ("refused", "node n1 is already in the layout")
+    (change,) = result.history.layout_changes
+    assert (change.outcome, change.reason) == ("refused", "node n1 is already in the layout")

@@ -1,4 +1,4 @@
-"""Whole runs: clean, the same again, replayed."""
+"""Complete simulation runs are clean, deterministic and replayable."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def test_a_few_seeds_of_every_profile_are_clean(profile: str, seed: int) -> None
 
 
 @pytest.mark.parametrize(("profile", "seed"), [("default", 1000), ("deletes", 1003), ("syncs", 1005)])
-def test_of_two_nodes_neither_is_lost(profile: str, seed: int) -> None:
-    """Whoever is left could not serve anybody, and the seed would fail for what is no fault."""
+def test_two_node_run_never_loses_a_node_permanently(profile: str, seed: int) -> None:
+    """The remaining node could not serve any request, so the seed would fail without a bug."""
     assert run_seed(seed, profile, nodes=2).violations == []
 
 
-def test_a_seed_has_one_hash_after_other_seeds_and_in_another_process() -> None:
+def test_hash_of_a_seed_is_the_same_after_other_seeds_and_in_another_process() -> None:
     first = run_seed(7)
     run_seed(8)
     assert run_seed(7).hash == first.hash
@@ -43,7 +43,7 @@ def test_seeds_differ() -> None:
     assert len({run_seed(seed, "calm").hash for seed in range(3)}) == 3
 
 
-def test_a_replay_is_the_same_run_and_tells_who_sent_what() -> None:
+def test_replay_is_the_same_run_and_logs_each_message() -> None:
     plan = draw_plan(3)
     result, lines = replay(plan)
     assert result.hash == run_plan(plan).hash
@@ -73,5 +73,5 @@ def test_a_campaign_adds_up_what_its_seeds_have_found() -> None:
     assert not summary.mismatches
     assert summary.succeeded()
     assert not summary.succeeded(coverage=True)
-    # Four seeds do not come upon every rare state.
+    # Four seeds do not reach every rare state.
     assert set() < set(summary.missing) < set(summary.wanted)

@@ -1,4 +1,4 @@
-"""Failing plans made smaller; the failures are made up."""
+"""Shrinking of failing plans, with fake failures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sadik.sim.profiles.shrink import PlanShrinker
 
 
 def test_a_failing_plan_is_shrunk_to_what_makes_it_fail() -> None:
-    """The failure is made up: a run fails when it has a power cut and client 2 writes."""
+    """The fake run fails if it has a power cut and a step of client 2."""
     plan = next(
         plan
         for plan in (draw_plan(seed) for seed in range(1000))
@@ -38,8 +38,8 @@ def test_a_failing_plan_is_shrunk_to_what_makes_it_fail() -> None:
 
 
 @pytest.mark.parametrize("needed", ["join", "leave"])
-def test_changes_that_do_not_matter_are_left_out(needed: str) -> None:
-    """The failure is made up: a run fails when one kind of change is there."""
+def test_irrelevant_layout_changes_are_removed(needed: str) -> None:
+    """The fake run fails if it has a layout change of one kind."""
     changes = (
         Rearrangement(0.1, "join", 5, asked=1),
         Rearrangement(0.2, "leave", 4),
@@ -54,7 +54,7 @@ def test_changes_that_do_not_matter_are_left_out(needed: str) -> None:
 
     small = PlanShrinker(plan, run=fake).shrink()
     assert [rearrangement.action for rearrangement in small.rearrangements] == [needed]
-    # Who leaves needs a node more than there are replicas, and who joins a spare.
+    # A leave needs one node more than there are replicas, and a join needs a spare node.
     assert (small.shape.nodes, small.shape.spares) == {"join": (3, 1), "leave": (4, 0)}[needed]
     (left,) = small.rearrangements
     assert left.node == {"join": 3, "leave": 0}[needed]

@@ -1,4 +1,4 @@
-"""A campaign in small: a few dozen seeds. ``sadik sim run`` has the large ones."""
+"""A small campaign of a few dozen seeds. ``sadik sim run`` runs the large ones."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from sadik.sim.profiles.catalogue import PROFILES
 from sadik.sim.profiles.sweep import CampaignOptions, CampaignSummary, run_campaign
 
 SEEDS = dict.fromkeys(PROFILES, 1) | {"default": 20}
-"""The default profile has everything; the others look closer at a part of it."""
+"""The default profile covers everything. Each other profile concentrates on a part of it."""
 
 
 def report(summary: CampaignSummary, options: CampaignOptions) -> str:
-    """What has failed, and how to see it."""
+    """Describe the failures, each with the command that replays it."""
     lines = []
     for result in summary.failed:
         lines += [
@@ -31,7 +31,7 @@ def report(summary: CampaignSummary, options: CampaignOptions) -> str:
 
 @pytest.fixture(scope="module")
 def campaigns() -> Iterator[dict[str, Future[CampaignSummary]]]:
-    """One of each profile, two at a time."""
+    """One campaign per profile, two at a time."""
     pool = ProcessPoolExecutor(2, mp_context=get_context("spawn"))
     try:
         yield {
@@ -46,7 +46,7 @@ def campaigns() -> Iterator[dict[str, Future[CampaignSummary]]]:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("profile", list(PROFILES))
 def test_seeds_are_clean(campaigns: dict[str, Future[CampaignSummary]], profile: str) -> None:
-    """No promise is broken under any mix of faults, and no run differs from itself."""
+    """No invariant is violated under any mix of faults, and the runs are deterministic."""
     summary = campaigns[profile].result()
     assert summary.succeeded(coverage=False), report(summary, CampaignOptions(profile))
     assert summary.seeds == SEEDS[profile]
@@ -54,21 +54,20 @@ def test_seeds_are_clean(campaigns: dict[str, Future[CampaignSummary]], profile:
 
 
 @pytest.mark.deep
-def test_processes_change_nothing():
-    """Seeds are the same whichever process runs them, in whatever order, with another salt of hash()."""
+def test_parallel_jobs_give_the_same_hashes():
+    """A seed's run does not depend on its process, on the order of seeds, or on the salt of hash()."""
     options = CampaignOptions(operations=20)
     hashes: dict[int, str] = {}
-    run_campaign(range(30, 42), options, on_result=lambda one: hashes.update({one.seed: one.hash}))
+    run_campaign(range(30, 42), options, on_result=lambda result: hashes.update({result.seed: result.hash}))
     others: dict[int, str] = {}
     summary = run_campaign(
-        range(30, 42), options, jobs=2, on_result=lambda one: others.update({one.seed: one.hash})
+        range(30, 42), options, jobs=2, on_result=lambda result: others.update({result.seed: result.hash})
     )
     assert others == hashes
     assert summary.seeds == 12
 
 
-def test_a_replay_command_says_all_that_matters():
-    """What is as usual is left out."""
+def test_replay_command_has_exactly_the_non_default_options():
     assert replay_command(7, CampaignOptions()) == "sadik sim replay 7"
     options = CampaignOptions("disks", nodes=4, operations=30, faults=False)
     assert shlex.split(replay_command(7, options)) == [

@@ -1,4 +1,4 @@
-"""What the world says of nodes that end by themselves."""
+"""How the simulation reports nodes that exit on their own."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from sadik.sim.runtime.files import SimFiles
 
 
 @pytest.mark.parametrize(("full_s", "excused"), [(0.1, False), (0.5, True)])
-def test_only_a_disk_that_is_full_excuses_an_end_for_want_of_room(
+def test_out_of_space_exit_is_excused_only_while_the_disk_is_full(
     monkeypatch: pytest.MonkeyPatch, full_s: float, excused: bool
 ) -> None:
-    """One that was full earlier, and had room again, would hide whatever else keeps a node from starting."""
+    """If an earlier full disk counted too, it would hide any other reason why a node cannot start."""
 
     def tiny() -> SimFiles:
         disk = SimFiles()
@@ -27,5 +27,7 @@ def test_only_a_disk_that_is_full_excuses_an_end_for_want_of_room(
     faults = (Disturbance("wiped", 0.4, 0.2, (0,)), Disturbance("full", full_s, 0.2, (0,)))
     plan = replace(draw_plan(1, "disks"), steps=(), disturbances=faults, sessions=0, lost=())
     violations = [(violation.invariant, violation.text) for violation in run_plan(plan).violations]
-    told = [text for invariant, text in violations if invariant == "X" and "n1 exited unexpectedly" in text]
-    assert (not told) is excused, violations
+    reported = [
+        text for invariant, text in violations if invariant == "X" and "n1 exited unexpectedly" in text
+    ]
+    assert (not reported) is excused, violations

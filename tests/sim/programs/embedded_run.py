@@ -177,7 +177,7 @@ class EmbeddedRun:
             subject: The node that is added or removed.
         """
         lost = random.sample([*self.live], random.choice((0, 1, 1, 1, 2)) if size >= 3 else 0)
-        # A write has two copies at first, so two nodes are lost only while nobody writes.
+        # A write has two copies at first, so two nodes are lost only while no client writes.
         has_faults, is_early = len(lost) < 2 and random.random() < 0.4, random.random() < 0.5
         if is_early:
             await self.lose(lost)

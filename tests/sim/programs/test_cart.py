@@ -26,7 +26,7 @@ from tests.sim.programs.clusters import Nodes
 SITES = ["ams", "nyc", "sfo"]
 
 
-async def persist(call):
+async def retry(call):
     """Repeat an idempotent call until the faults let it succeed."""
     while True:
         try:
@@ -47,8 +47,8 @@ async def changing_cluster(world):
 
         async def operate():
             await asyncio.sleep(2 * random.random())
-            await persist(lambda: random.choice(cluster).add_nodes(new))
-            await persist(lambda: random.choice(staying).remove_nodes(leaving))
+            await retry(lambda: random.choice(cluster).add_nodes(new))
+            await retry(lambda: random.choice(staying).remove_nodes(leaving))
             await leaving.stop()
 
         async def shop(node):
@@ -67,7 +67,9 @@ async def changing_cluster(world):
         items = await cart.Cart(random.choice(staying)).items()
         assert kept <= items, f"lost: {sorted(kept - items)}"
         assert not removed & items, f"back: {sorted(removed & items)}"
-        assert {one.name for one in new.list_members() if one.in_layout} == {node.id for node in staying}
+        assert {member.name for member in new.list_members() if member.in_layout} == {
+            node.id for node in staying
+        }
 
 
 @pytest.mark.deep
@@ -76,7 +78,7 @@ def test_the_cart_is_right_while_nodes_join_and_leave(sadik_simulate):
     sadik_simulate(changing_cluster)
 
 
-def test_the_union_brings_removed_items_back_and_the_timeline_shows_the_run(tmp_path):
+def test_union_merge_resurrects_removed_items_and_the_timeline_shows_the_run(tmp_path):
     assert len(Path(cart.__file__).read_text().splitlines()) < 80
     with pytest.raises(AssertionError, match="removed items are back"):
         simulate(partial(cart.story, kind=cart.UnionCart), record=tmp_path / "run.jsonl")

@@ -22,7 +22,7 @@ NOT_USED = {
 
 @pytest.mark.deep
 @pytest.mark.sadik_seeds(10)
-def test_membership_changes_end_and_keep_data_and_properties(sadik_simulate):
+def test_membership_changes_finish_and_keep_data_and_properties(sadik_simulate):
     sadik_simulate(embedded_run)
 
 
@@ -31,7 +31,7 @@ def public_calls():
 
     async def bound_methods(world):
         async with open_node("a") as node:
-            return {name: it for name, it in vars(node._node).items() if inspect.ismethod(it)}
+            return {name: member for name, member in vars(node._node).items() if inspect.ismethod(member)}
 
     owners = {name: embedded for name in embedded.__all__ if inspect.isfunction(getattr(embedded, name))}
     owners |= {name: EmbeddedNode for name, _ in inspect.getmembers(EmbeddedNode, inspect.isroutine)}

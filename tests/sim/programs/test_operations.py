@@ -17,7 +17,7 @@ def states(node):
     return {member.name: (member.state, member.in_layout) for member in node.list_members()}
 
 
-def holders(nodes, bucket=b"0"):
+def key_counts(nodes, bucket=b"0"):
     return {node.id: node.engine.count(node.buckets.get(bucket).space) for node in nodes}
 
 
@@ -29,7 +29,7 @@ async def test_nodes_without_disks_keep_their_keys_over_a_rolling_restart(world,
         await cluster[index].stop()
         cluster[index] = await nodes.open(name, cluster[index - 1])
         await form_cluster(*cluster)
-    assert holders(cluster) == dict.fromkeys("abc", len(KEYS))
+    assert key_counts(cluster) == dict.fromkeys("abc", len(KEYS))
 
 
 @simulated
@@ -54,7 +54,7 @@ async def test_a_founder_without_data_rejoins_its_cluster(world, nodes, seeds):
     await asyncio.sleep(20)
     a = await nodes.open("a", *seeds, peer="127.0.0.1:7001")
     await form_cluster(a)
-    assert holders([a]) == {"a": len(KEYS)}
+    assert key_counts([a]) == {"a": len(KEYS)}
 
 
 @simulated
@@ -78,7 +78,7 @@ async def test_live_nodes_are_replaced_one_by_one(world, nodes):
         await (old if name == "e" else cluster[0]).remove_nodes(old.id)
         assert not await lost(old)
         await old.stop()
-    assert holders(cluster) == dict.fromkeys("def", len(KEYS))
+    assert key_counts(cluster) == dict.fromkeys("def", len(KEYS))
     assert states(cluster[0]) == dict.fromkeys("abc", ("left", False)) | dict.fromkeys("def", ("alive", True))
 
 
@@ -92,12 +92,12 @@ async def test_a_dead_node_is_removed_and_its_replicas_are_restored(world, nodes
     for _ in range(2):
         await others[0].remove_nodes("d")
     assert states(others[1])["d"] == ("left", False)
-    assert holders(others) == dict.fromkeys("abc", len(KEYS))
+    assert key_counts(others) == dict.fromkeys("abc", len(KEYS))
 
 
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 @simulated
-async def test_two_lost_nodes_are_given_up_only_by_force(world, nodes, names):
+async def test_two_lost_nodes_can_be_removed_only_by_force(world, nodes, names):
     a, b, c, *others = await nodes.form(names)
     await fill(a, w=3)
     world.crash([b, c])
@@ -129,7 +129,7 @@ async def test_all_nodes_change_the_membership_at_once(world, nodes, zones):
         c.remove_nodes("a"), d.remove_nodes("a", "b"), e.remove_nodes("b"), a.remove_nodes(a)
     )
     assert [member.name for member in b.list_members() if member.in_layout] == ["c", "d", "e"]
-    assert holders([c, d, e]) == dict.fromkeys("cde", len(KEYS))
+    assert key_counts([c, d, e]) == dict.fromkeys("cde", len(KEYS))
 
 
 @simulated
@@ -149,7 +149,7 @@ async def test_a_cancelled_call_leaves_no_change_behind(world, nodes):
 
 
 @simulated
-async def test_wrong_membership_calls_are_refused_by_name(world, nodes):
+async def test_invalid_membership_calls_are_refused_with_a_reason(world, nodes):
     a, _ = await nodes.form("ab")
     for call, text in (
         (a.remove_nodes("x"), "unknown nodes in the cluster of node a: x"),
@@ -207,7 +207,7 @@ async def test_all_nodes_raise_n_at_once(world, nodes):
     await fill(cluster[0])
     for found in await asyncio.gather(*(node.set_properties(n=5, w=5) for node in cluster)):
         assert (found["n"], found["r"], found["w"]) == (5, None, 5)
-    assert holders(cluster) == dict.fromkeys("abcde", len(KEYS))
+    assert key_counts(cluster) == dict.fromkeys("abcde", len(KEYS))
     world.crash("e")
     with pytest.raises(Unavailable):
         await cluster[0].put(b"key", b"v")
@@ -239,7 +239,7 @@ async def test_local_quorums_serve_each_site_during_a_partition(world, nodes):
 
 
 @simulated
-async def test_a_home_that_returns_has_the_writes_of_its_stand_in(world, nodes):
+async def test_recovered_home_site_has_the_writes_made_during_its_outage(world, nodes):
     a, b, c, d = await nodes.form("abcd", ["ams", "ams", "nyc", "nyc"], on_disk=True)
     await a.set_properties(n={"ams": 2, "nyc": 2}, r="local", w="local", home="ams")
     world.crash("ams")

@@ -180,7 +180,7 @@ async def test_random_faults_are_over_after_their_block(world, nodes):
 
 
 @pytest.mark.parametrize(
-    ("misdeed", "text"),
+    ("forbidden_call", "text"),
     [
         (lambda: asyncio.to_thread(print), "a thread"),
         (lambda: threading.Thread(target=print).start(), "a thread"),
@@ -189,10 +189,10 @@ async def test_random_faults_are_over_after_their_block(world, nodes):
         (lambda: asyncio.Event().wait(), "did not finish within timeout_s=600"),
     ],
 )
-def test_what_cannot_be_simulated_is_refused(misdeed, text):
+def test_what_cannot_be_simulated_is_refused(forbidden_call, text):
     async def scenario(world):
         with suppress(Exception):
-            await misdeed()
+            await forbidden_call()
 
     with pytest.raises(SimulationError, match=text):
         simulate(scenario)
@@ -233,7 +233,7 @@ def test_a_simulation_runs_inside_an_event_loop_and_seeds_the_random_module():
     assert first == again != other
 
 
-def test_wrong_arguments_are_named():
+def test_invalid_arguments_are_refused_with_a_reason():
     async def scenario(world):
         pass
 
@@ -246,7 +246,7 @@ def test_wrong_arguments_are_named():
             simulate(*arguments, **options)
 
 
-def test_the_first_program_of_the_manual_prints_what_it_says(capsys):
+def test_first_program_of_the_manual_prints_the_documented_output(capsys):
     page = (Path(__file__).parents[3] / "docs" / "study" / "programs.md").read_text()
     program = re.search(r"```py\n(.*?)```", page, re.DOTALL)[1]
     exec(program, {})

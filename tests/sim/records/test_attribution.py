@@ -1,4 +1,4 @@
-"""Operations get the dots and values that the witness has seen."""
+"""Operations are given the dots and values that the witness observed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from sadik.sim.records.attribution import fill_in_dots
 
 
 def minted(witness: Witness, timestamp: int, value: bytes) -> None:
-    one = MintedDot(1.0, "n1", b"k", (7, timestamp), value, False, (), 0)
-    witness.minted.append(one)
-    witness.by_value.setdefault(value, []).append(one)
+    dot = MintedDot(1.0, "n1", b"k", (7, timestamp), value, False, (), 0)
+    witness.minted.append(dot)
+    witness.by_value.setdefault(value, []).append(dot)
 
 
 def update(number: int, piece: bytes, base: bytes | None = None) -> Operation:
@@ -28,15 +28,15 @@ def filled(witness: Witness, *operations: Operation) -> list[tuple[bytes | None,
     return [(operation.base, operation.value, operation.dots) for operation in operations]
 
 
-def test_an_update_is_made_of_what_was_there():
+def test_base_of_an_update_is_the_previous_value():
     witness = Witness(lambda: 0.0)
     minted(witness, 1, b"one")
     minted(witness, 2, b"one,two")
     assert filled(witness, update(0, b",two")) == [(b"one", b"one,two", ((7, 2),))]
 
 
-def test_updates_of_one_turn_are_made_of_each_other():
-    """They are stored as one value, by one dot."""
+def test_updates_of_one_turn_build_on_each_other():
+    """They are stored as one value, under one dot."""
     witness = Witness(lambda: 0.0)
     minted(witness, 1, b"one\0\0,two\0,three")
     assert filled(witness, update(0, b",three"), update(1, b",two")) == [
@@ -45,7 +45,7 @@ def test_updates_of_one_turn_are_made_of_each_other():
     ]
 
 
-def test_a_getset_of_the_same_turn_tells_what_was_replaced():
+def test_getset_in_the_same_turn_reveals_the_replaced_value():
     witness = Witness(lambda: 0.0)
     minted(witness, 1, b"new")
     assert filled(witness, update(0, b",two"), update(1, b"new", base=b"one,two")) == [
@@ -64,9 +64,9 @@ def test_several_getsets_of_one_turn_may_have_begun_in_any_order(order):
     assert {dots for _, _, dots in found} == {((7, 1),)}
 
 
-def test_what_a_getset_without_an_answer_has_replaced_is_unknown():
+def test_base_of_a_getset_without_a_reply_is_unknown():
     witness = Witness(lambda: 0.0)
     minted(witness, 1, b"new")
-    one = update(0, b"new")
-    one.outcome = "unknown"
-    assert filled(witness, one) == [(None, b"new", ((7, 1),))]
+    getset = update(0, b"new")
+    getset.outcome = "unknown"
+    assert filled(witness, getset) == [(None, b"new", ((7, 1),))]

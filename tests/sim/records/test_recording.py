@@ -1,4 +1,7 @@
-"""Run files have each message with both times, and the versions of nodes. Recording changes no run."""
+"""Run files hold each message's send and arrival times, and each node's versions.
+
+Recording does not change a run.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,10 @@ from sadik.sim.records.recording import encode_run
 from sadik.sim.testbed import Testbed, measure, recording, steady
 
 
-def recorded(story, **shape) -> History:
+def recorded(scenario, **shape) -> History:
     """Three nodes 10 ms apart, read back from their run file."""
     with recording() as histories:
-        measure(story, steady(nodes=3, sync="never", **shape), link=Constant(10), client_link=Constant(1))
+        measure(scenario, steady(nodes=3, sync="never", **shape), link=Constant(10), client_link=Constant(1))
     return decode_lines(encode_run(histories[0]).splitlines(keepends=True))
 
 
@@ -32,18 +35,20 @@ def test_a_write_has_its_messages_and_leaves_a_version_at_each_node() -> None:
     write, read = history.operations
     assert (history.setup.r, history.setup.w) == (1, 3)
     assert (write.kind, write.node, write.outcome, read.values[0].value) == ("blind", "n1", "done", b"0.")
-    way = [
+    messages = [
         (message.kind, round(message.sent_ms - write.start_ms), round(message.arrived_ms - write.start_ms))
         for message in history.messages
         if message.keys == ("cart",) and message.sent_ms < write.end_ms
     ]
-    assert way == [
+    assert messages == [
         ("request", 0, 1),
         *[("SETS", 1, 11)] * 2,
         *[("SETS reply", 11, 21)] * 2,
         ("answer", 21, 22),
     ]
-    held = {one.node: (round(one.at_ms - write.start_ms), one.text) for one in history.holdings}
+    held = {
+        holding.node: (round(holding.at_ms - write.start_ms), holding.text) for holding in history.holdings
+    }
     assert held == {"n1": (1, "[n1:1] 0."), "n2": (11, "[n1:1] 0."), "n3": (11, "[n1:1] 0.")}
 
 
@@ -73,7 +78,7 @@ def test_a_message_arrives_after_a_cut_or_never_and_a_wiped_node_holds_nothing()
     }
     assert during["n2"].arrived_ms > split.end_ms
     assert during["n3"].arrived_ms == -1
-    assert [len(one.values) for one in history.holdings if one.node == "n3"] == [1, 0, 1]
+    assert [len(holding.values) for holding in history.holdings if holding.node == "n3"] == [1, 0, 1]
 
 
 def test_recording_changes_no_latency() -> None:
@@ -99,21 +104,23 @@ def test_recording_changes_no_seed(seed: int, profile: str) -> None:
     assert sum(message.arrived_ms > 0 for message in history.messages) > len(history.messages) / 2
 
 
-def test_writes_between_sites_are_told_though_they_are_compressed_and_passed_on() -> None:
+def test_compressed_and_relayed_cross_site_writes_are_recorded() -> None:
     async def scenario(bed: Testbed) -> None:
         await bed.set_properties(n=4, w=4)
         await bed.sleep(5)
         await bed.client(node=0).ask(b"cart", b"SET", b"cart", b"milk" * 500)
 
     with recording() as histories:
-        far, near = Constant(40), Constant(1)
-        measure(scenario, steady(nodes=4, zones=2, sync="never"), link=[[near, far], [far, near]])
-    told = [
+        remote, local = Constant(40), Constant(1)
+        measure(scenario, steady(nodes=4, zones=2, sync="never"), link=[[local, remote], [remote, local]])
+    messages = [
         (message.sender, message.receiver, message.kind)
         for message in histories[0].messages
         if message.keys == ("cart",)
     ]
-    (relay,) = [receiver for _, receiver, kind in told if kind == "SPREAD"]
+    (relay,) = [receiver for _, receiver, kind in messages if kind == "SPREAD"]
     (other,) = {"n2", "n4"} - {relay}
-    assert {(relay, other, "PASSED"), (relay, "n1", "SETS reply"), (other, "n1", "SETS reply")} <= set(told)
+    assert {(relay, other, "PASSED"), (relay, "n1", "SETS reply"), (other, "n1", "SETS reply")} <= set(
+        messages
+    )
     assert "COMPRESSED" not in {message.kind for message in histories[0].messages}

@@ -1,4 +1,4 @@
-"""Rare states, counted."""
+"""The counters of rare states."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import pytest
 from sadik.sim.records.sometimes import RareStateCounts
 
 
-def test_states_that_nobody_declared_are_no_names() -> None:
-    """A slip of the pen would be a state that no campaign ever reaches."""
+def test_undeclared_state_is_refused() -> None:
+    """A typo would otherwise create a state that no campaign ever reaches."""
     with pytest.raises(AssertionError, match="'torn tale' is not declared"):
         RareStateCounts().see("torn tale")
 
 
-def test_what_was_seen_no_time_was_not_reached() -> None:
-    one = RareStateCounts()
-    one.see("torn tail", 0)
-    assert "torn tail" not in one.counts
-    one.see("fault crash")
-    one.see("fault crash", 2)
-    assert dict(one.counts) == {"fault crash": 3}
+def test_state_seen_zero_times_is_not_reached() -> None:
+    states = RareStateCounts()
+    states.see("torn tail", 0)
+    assert "torn tail" not in states.counts
+    states.see("fault crash")
+    states.see("fault crash", 2)
+    assert dict(states.counts) == {"fault crash": 3}

@@ -1,4 +1,4 @@
-"""The log of a run, its hash, and what people read of it."""
+"""The event log of a run: its hash and its readable lines."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from sadik.sim.records.trace import EventLog
 CLIENT, NODE = "127.9.0.3", "n1"
 
 
-def told(*facts: object, at_s: float = 1.0, sink: list[str] | None = None) -> EventLog:
+def event_log(*details: object, at_s: float = 1.0, sink: list[str] | None = None) -> EventLog:
     trace = EventLog(lambda: at_s, None if sink is None else sink.append)
-    trace.note("fault", *facts)
+    trace.note("fault", *details)
     trace.touched(NODE, "write", "/data/log", 10)
     trace.sent(CLIENT, NODE, 1, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", False)
     return trace
 
 
-def test_one_hash_stands_for_one_course_of_events() -> None:
-    """Whether somebody reads along or not."""
-    first = told("crash", "n1")
+def test_hash_identifies_the_sequence_of_events() -> None:
+    """It is the same with and without a sink for the readable lines."""
+    first = event_log("crash", "n1")
     assert first.events == 3
-    assert told("crash", "n1").hexdigest() == first.hexdigest()
-    assert told("crash", "n1", sink=[]).hexdigest() == first.hexdigest()
-    others = {told("crash", "n2").hexdigest(), told("crash", "n1", at_s=1.5).hexdigest()}
+    assert event_log("crash", "n1").hexdigest() == first.hexdigest()
+    assert event_log("crash", "n1", sink=[]).hexdigest() == first.hexdigest()
+    others = {event_log("crash", "n2").hexdigest(), event_log("crash", "n1", at_s=1.5).hexdigest()}
     assert len(others | {first.hexdigest()}) == 3
 
 
-def test_what_comes_after_the_end_does_not_count() -> None:
-    trace = told("crash")
+def test_events_after_stop_are_ignored() -> None:
+    trace = event_log("crash")
     before = trace.hexdigest()
     trace.stop()
     trace.note("fault", "late")
@@ -37,9 +37,9 @@ def test_what_comes_after_the_end_does_not_count() -> None:
     assert (trace.events, trace.hexdigest()) == (3, before)
 
 
-def test_lines_name_clients_and_leave_out_the_lengths_of_words() -> None:
+def test_lines_name_clients_and_omit_resp_length_prefixes() -> None:
     lines: list[str] = []
-    trace = told("crash", b"k\xff", sink=lines)
+    trace = event_log("crash", b"k\xff", sink=lines)
     trace.tell("note", "for readers alone")
     assert [line.split(maxsplit=1)[1] for line in lines] == [
         "fault    crash k\\xff",
@@ -47,10 +47,10 @@ def test_lines_name_clients_and_leave_out_the_lengths_of_words() -> None:
         "send     c2 > n1  GET k",
         "note     for readers alone",
     ]
-    assert trace.hexdigest() == told("crash", b"k\xff").hexdigest()
+    assert trace.hexdigest() == event_log("crash", b"k\xff").hexdigest()
 
 
-def test_bytes_that_are_no_frame_are_told_and_stop_nothing() -> None:
+def test_invalid_frame_is_logged_without_an_error() -> None:
     lines: list[str] = []
     trace = EventLog(lambda: 0.0, lines.append)
     trace.sent("n1", "n2", 1, b"\x00" * 64, True)

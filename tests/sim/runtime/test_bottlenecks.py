@@ -1,4 +1,4 @@
-"""Bandwidth and loss give the times that queues and TCP let one expect."""
+"""Bandwidth limits and packet loss give the delays that queueing and TCP predict."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.sim.runtime.bottlenecks import Bottleneck, BottleneckLatency
 from sadik.sim.runtime.path import LinkConditions, NetworkPath
 from sadik.sim.testbed import Testbed, measure, steady
 
-WAY_S = 0.04
+ONE_WAY_S = 0.04
 
 
 class Wire:
@@ -25,12 +25,14 @@ class Wire:
             NetworkPath(LinkConditions(bytes_per_s=1e18), random.Random(0).random) for _ in range(2)
         ]
         for path in self.paths:
-            path.draw_s = BottleneckLatency(path, link, lambda: WAY_S, lambda: self.now_s, random.Random(1))
+            path.draw_s = BottleneckLatency(
+                path, link, lambda: ONE_WAY_S, lambda: self.now_s, random.Random(1)
+            )
 
     def send(self, length: int, *, after_s: float = 0, path: int = 0) -> float:
-        """How much longer than one way a message takes."""
+        """Return a message's delay beyond the one-way latency."""
         self.now_s += after_s
-        return self.paths[path].arrival_s(self.now_s, length) - self.now_s - WAY_S
+        return self.paths[path].arrival_s(self.now_s, length) - self.now_s - ONE_WAY_S
 
 
 def test_messages_of_all_paths_wait_in_one_queue() -> None:
@@ -60,14 +62,14 @@ def test_a_write_waits_for_the_copies_that_share_its_link(sites: int, w: int, co
 
     async def scenario(bed: Testbed) -> list[float]:
         await bed.set_properties(w=w)
-        told = Load()
-        client = bed.client(told, node=0)
+        load = Load()
+        client = bed.client(load, node=0)
         await client.open()
         for mbit_per_s in (10, None):
             bed.limit_links(mbit_per_s=mbit_per_s)
             await client.set(b"key", 50_000)
             await bed.sleep(1)
-        return told.writes.times_ms
+        return load.writes.times_ms
 
     times_ms = measure(scenario, steady(nodes=3, zones=sites, sync="never"), link=Constant(0.1))
     assert times_ms == pytest.approx([41.5 * copies, 0], abs=1.5)
