@@ -1,4 +1,4 @@
-"""The links of production on the simulator's network, with no faults but those that a test orders.
+"""The production link layer on the simulator's network, with only the faults that a test injects.
 
 Bytes arrive in the next turn of the loop, unless the test sets a delay. On a path that is cut they wait, and
 they arrive as soon as it is healed. All nodes share one process of the loop, so callbacks keep their order.
@@ -39,7 +39,7 @@ class ScriptedLoop(virtual.VirtualLoop):
 
 
 def run(story: Coroutine[Any, Any, T]) -> T:
-    """Run a story in virtual time."""
+    """Run a scenario in virtual time."""
     return virtual.run(story, ScriptedLoop)
 
 
@@ -49,22 +49,22 @@ def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[
 
 
 async def pass_ms(milliseconds: float) -> None:
-    """Let virtual time pass, and run all that is due at its end."""
+    """Advance virtual time, and run every callback that is due by then."""
     await asyncio.sleep(milliseconds / 1000 + 1e-9)
 
 
 class _NoWaiting(random.Random):
-    """Lets the network send lost packets again at once."""
+    """A random source that makes the network retransmit lost packets at once."""
 
     def expovariate(self, lambd: float = 1.0) -> float:
         return 0.0
 
 
 class ScriptedNetwork(Network):
-    """A network without chance, whose hosts have the names of their nodes.
+    """A deterministic network whose hosts are named after their nodes.
 
     Attributes:
-        delay: Gives the seconds that a packet takes; None for no time.
+        delay: Returns a packet's latency in seconds; None for no latency.
         hosts: The host that listens at each address.
     """
 
@@ -89,10 +89,10 @@ class ScriptedNetwork(Network):
         """Both ends of all connections."""
         return list(self._streams)
 
-    def cut(self, one: str, other: str) -> None:
-        """Let nothing pass between two hosts."""
-        self.cut_one_way(one, other)
-        self.cut_one_way(other, one)
+    def cut(self, host: str, other: str) -> None:
+        """Block both directions between two hosts."""
+        self.cut_one_way(host, other)
+        self.cut_one_way(other, host)
 
     def cut_one_way(self, sender: str, receiver: str) -> None:
         self.close_path(sender, receiver)
@@ -161,7 +161,8 @@ class SimulatedLinks(StreamLinks):
         self._host_transport = _HostTransport(network, host or identity.node)
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None:
-        """End a stop with its last link, and not at the next tick. So a restart takes no time."""
+        """Finish a shutdown when its last link closes, not at the next tick, so that a restart takes no
+        time."""
         super().on_broken(link, reason, protocol=protocol)
         self._check_closed()
 

@@ -1,4 +1,4 @@
-"""Member records: a join, so that tables that met are equal, and leaving is for good."""
+"""Member records: merging is a semilattice join, so gossip converges, and a departure is permanent."""
 
 from __future__ import annotations
 
@@ -42,30 +42,30 @@ def merged(*tables: MemberTable) -> bytes:
 
 
 @given(TABLES, TABLES, TABLES)
-def test_merge_is_a_join(one: MemberTable, other: MemberTable, third: MemberTable) -> None:
-    """Whatever order gossip brings records in, and however often, all come to the same."""
-    assert merged(one, other) == merged(other, one)
-    assert merged(one, one) == merged(one)
+def test_merge_is_a_join(first: MemberTable, second: MemberTable, third: MemberTable) -> None:
+    """Tables converge whatever the order in which gossip delivers records, and however often."""
+    assert merged(first, second) == merged(second, first)
+    assert merged(first, first) == merged(first)
     left, right = MemberTable(), MemberTable()
-    left.merge(merged(one, other))
+    left.merge(merged(first, second))
     left.merge(third.export())
-    right.merge(merged(other, third))
-    right.merge(one.export())
+    right.merge(merged(second, third))
+    right.merge(first.export())
     assert left.export() == right.export()
     assert left.digest() == right.digest()
 
 
 @given(TABLES, TABLES)
-def test_merge_says_whether_it_changed_anything(one: MemberTable, other: MemberTable) -> None:
-    """What calls itself news is kept and spread; an endless "changed" would never be still."""
-    before = one.digest()
-    changed = one.merge(other.export())
-    assert changed == (one.digest() != before)
-    assert one.merge(other.export()) is False
+def test_merge_says_whether_it_changed_anything(table: MemberTable, other: MemberTable) -> None:
+    """A table that reports a change is persisted and gossiped, so a false report would never settle."""
+    before = table.digest()
+    changed = table.merge(other.export())
+    assert changed == (table.digest() != before)
+    assert table.merge(other.export()) is False
 
 
 def test_the_higher_incarnation_wins_and_left_beats_alive() -> None:
-    """The node itself decides by its incarnation; at the same one it can only have left since."""
+    """A node orders its own records by incarnation. Within one incarnation, it can only have left since."""
     table = MemberTable([member(incarnation=2, actor=1)])
     assert not table.put(member(incarnation=1, actor=99))
     assert table.put(member(incarnation=2, actor=0, state="left"))
@@ -73,8 +73,8 @@ def test_the_higher_incarnation_wins_and_left_beats_alive() -> None:
     assert table.put(member(incarnation=3, actor=0))
 
 
-def test_what_left_with_a_directory_does_not_come_back_with_it() -> None:
-    """M3, Z26: the directory may be a back-up, started any number of times with its old incarnation."""
+def test_departed_node_cannot_rejoin_with_the_same_directory() -> None:
+    """M3, Z26: the directory may be a backup, started any number of times with its old incarnation."""
     alive = member(incarnation=5)
     gone = departed(alive, 9)
     table = MemberTable([gone])
@@ -85,20 +85,20 @@ def test_what_left_with_a_directory_does_not_come_back_with_it() -> None:
     assert "left the cluster" in refusal(gone, alive.directory)
 
 
-def test_an_id_comes_back_on_a_new_directory_only_and_its_older_lives_never() -> None:
-    """Z5, M4: after a disk was replaced, the old disk must not speak for the node any more."""
+def test_id_rejoins_only_with_a_new_directory_and_former_ones_are_refused() -> None:
+    """Z5, M4: after a disk was replaced, the old disk must not act as the node any more."""
     gone = departed(member(directory=1), 9)
     assert refusal(gone, 2) == ""
-    back = raised(member(directory=2), gone)
-    assert MemberTable([gone]).put(back)
-    assert back.former == (1,)
-    assert "older life" in refusal(back, 1)
-    assert refusal(back, 2) == refusal(back, 3) == ""
+    rejoined = raised(member(directory=2), gone)
+    assert MemberTable([gone]).put(rejoined)
+    assert rejoined.former == (1,)
+    assert "older life" in refusal(rejoined, 1)
+    assert refusal(rejoined, 2) == refusal(rejoined, 3) == ""
     assert refusal(None, 1) == ""
 
 
-def test_raising_over_the_own_directory_makes_it_no_former_one() -> None:
-    """An ordinary restart is the same life."""
+def test_restart_does_not_make_the_current_directory_a_former_one() -> None:
+    """An ordinary restart only raises the incarnation."""
     again = raised(member(actor=8), member(incarnation=4, former=(3,)))
     assert (again.incarnation, again.former, again.actor) == (5, (3,), 8)
 
@@ -121,8 +121,8 @@ def test_former_directories_are_bounded() -> None:
         {"former": tuple(range(FORMER_MAX + 1))},
     ],
 )
-def test_a_record_out_of_range_is_refused_whole(wrong: dict[str, object]) -> None:
-    """One bad record from elsewhere must not be half a table here."""
+def test_record_with_an_out_of_range_field_is_refused_with_its_whole_table(wrong: dict[str, object]) -> None:
+    """One invalid record from a peer must not leave a partially merged table."""
     table = MemberTable()
     with pytest.raises(InvalidRequest):
         table.put(member(**wrong))
@@ -135,7 +135,7 @@ def test_a_record_out_of_range_is_refused_whole(wrong: dict[str, object]) -> Non
 
 @given(st.binary(max_size=64))
 def test_garbage_is_a_protocol_error(data: bytes) -> None:
-    """What another node sends is never trusted to be what it should."""
+    """Input from a peer is never trusted to be well-formed."""
     table = MemberTable([member()])
     before = table.export()
     try:
@@ -145,7 +145,7 @@ def test_garbage_is_a_protocol_error(data: bytes) -> None:
 
 
 def test_members_are_bounded() -> None:
-    """Ids are made by whoever joins; a table that anyone can grow would not stay in memory."""
+    """Joining nodes choose their own ids, so an unbounded table could exhaust memory."""
     table = MemberTable(member(f"n{number}") for number in range(MEMBERS_MAX))
     assert table.is_full
     assert table.put(member("n1", incarnation=2))
@@ -156,8 +156,8 @@ def test_members_are_bounded() -> None:
     assert len(table) == MEMBERS_MAX
 
 
-def test_presence_is_what_links_say_and_never_a_departure() -> None:
-    """Dynamo 4.8.1: an outage is no reason to take a node out, however long it lasts."""
+def test_presence_follows_link_state_and_an_outage_is_never_a_departure() -> None:
+    """Dynamo 4.8.1: an outage is no reason to remove a node, however long it lasts."""
     record = member()
     assert presence(record, up=True, down_ms=1 << 40) == "alive"
     assert presence(record, up=False, down_ms=DEAD_AFTER_MS - 1) == "suspect"
@@ -165,8 +165,8 @@ def test_presence_is_what_links_say_and_never_a_departure() -> None:
     assert presence(departed(record, 0), up=True, down_ms=0) == "left"
 
 
-def test_a_removed_node_has_left_whatever_it_wrote_before() -> None:
-    """Others may know a later record of it; it may start again any number of times before it hears of it."""
+def test_removal_wins_over_any_record_that_the_node_wrote() -> None:
+    """Peers may hold a later record of the node, which may restart many times before it learns of it."""
     table = MemberTable([member(incarnation=5)])
     gone = removed(table)
     assert (table.get(NodeId("amber")), gone.state, gone.changed_ms) == (gone, "left", 9)
@@ -190,7 +190,7 @@ def test_a_removed_node_has_left_whatever_it_wrote_before() -> None:
 def test_only_a_member_that_is_down_and_holds_no_data_is_removed(
     name: str, seen: dict[str, bool], reason: str
 ) -> None:
-    """Whatever is up can leave by itself, and data must have moved before."""
+    """A node that is up can leave by itself, and its data must have been rebalanced first."""
     table = MemberTable([member()])
     before = table.export()
     with pytest.raises(InvalidRequest, match=reason):
@@ -198,11 +198,12 @@ def test_only_a_member_that_is_down_and_holds_no_data_is_removed(
     assert table.export() == before
 
 
-def test_only_a_further_process_adds_a_field_to_its_record() -> None:
-    """Older versions drop unknown fields and write all their own, so other bytes would never agree."""
+def test_only_an_extra_process_adds_a_field_to_its_record() -> None:
+    """Older versions drop unknown fields and encode all of their own, so any other encoding would never
+    converge."""
     plain = Member(NodeId("n1"), 1, 1, 1, host="h", zone="z")
-    further = msgspec.structs.replace(plain, node=NodeId("n1~2"), shared=("h:1", "h:2"))
+    extra_process = msgspec.structs.replace(plain, node=NodeId("n1~2"), shared=("h:1", "h:2"))
     table = MemberTable()
-    table.merge(MemberTable([plain, further]).export())
+    table.merge(MemberTable([plain, extra_process]).export())
     fields = [1, 1, 1, "alive", "", "", "", "h", "z", 100, 0, []]
     assert msgspec.msgpack.decode(table.export()) == [["n1", *fields], ["n1~2", *fields, ["h:1", "h:2"]]]

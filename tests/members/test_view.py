@@ -1,4 +1,4 @@
-"""Views: partitions of keys, and where operations go, checked against the rules written out plainly."""
+"""Views: key partitions and request targets, checked against a naive implementation of the rules."""
 
 from __future__ import annotations
 
@@ -23,34 +23,34 @@ STRANGER = NodeId("stranger")
 
 
 def fast_row(view: View, partition: int, n: int) -> tuple[list[int], int, int]:
-    """(reachable, coordinator, live primaries) of a partition, as the rules read."""
+    """Return (reachable, coordinator, live primaries) of a partition, computed naively from the rules."""
     order = view.order[partition].tolist()
     primaries, rest = order[:n], [number for number in order[n:] if view.up[number]]
     live = [number for number in primaries if view.up[number]]
     reachable = [number if number in live else NO_NODE for number in primaries]
     own = view.sites[view.me] if view.me >= 0 else None
-    # In the site of the one that is down, then near this node, then anywhere.
+    # Prefer a fallback in the site of the primary that is down, then in this node's site, then anywhere.
     for site_of in (view.sites.__getitem__, lambda _: own if live else None, lambda _: -1):
         for fallback_node in [*rest]:
-            for place, number in enumerate(primaries):
-                if reachable[place] == NO_NODE and site_of(number) in (view.sites[fallback_node], -1):
-                    reachable[place] = fallback_node
+            for index, number in enumerate(primaries):
+                if reachable[index] == NO_NODE and site_of(number) in (view.sites[fallback_node], -1):
+                    reachable[index] = fallback_node
                     rest.remove(fallback_node)
                     break
-    stand_ins = [number for number in reachable if number != NO_NODE]
-    if view.me in primaries or (not live and view.me in stand_ins):
+    reachable_nodes = [number for number in reachable if number != NO_NODE]
+    if view.me in primaries or (not live and view.me in reachable_nodes):
         coordinator = view.me
     elif live:
-        # The next one after this node, counted round all nodes.
+        # The next live primary after this node, in cyclic order of all nodes.
         coordinator = min(live, key=lambda number: (view.sites[number], (number - view.me) % 0x10000))
     else:
-        coordinator = stand_ins[0] if stand_ins else NO_NODE
+        coordinator = reachable_nodes[0] if reachable_nodes else NO_NODE
     return reachable, coordinator, len(live)
 
 
 @settings(max_examples=150)
 @given(clusters(), st.sampled_from([1, 2, 64]), st.integers(1, 4), st.data())
-def test_targets_are_what_the_rules_say(
+def test_targets_match_the_naive_rules(
     nodes: tuple[LayoutNode, ...], partitions: int, replicas: int, data: st.DataObject
 ) -> None:
     """Sloppy quorum: the first n reachable nodes, each fallback for one primary (Dynamo 4.6)."""
@@ -70,8 +70,8 @@ def test_targets_are_what_the_rules_say(
             assert targets.live_primaries[partition] == live
 
 
-def test_view_says_who_is_up_and_who_i_am() -> None:
-    """This node can always be reached; names of no node of the layout are left alone."""
+def test_view_reports_which_nodes_are_up_and_its_own_index() -> None:
+    """The local node is always reachable, and names that are not in the layout are ignored."""
     layout = layout_of(nodes_of(3))
     view = View(7, layout, NodeId("n001"), ["n002", "other"])
     assert (view.number, view.me, view.up, view.alone) == (7, 1, (False, True, True), False)
@@ -80,7 +80,7 @@ def test_view_says_who_is_up_and_who_i_am() -> None:
 
 
 def test_lone_node_coordinates_everything() -> None:
-    """A one-node cluster takes the short way, which needs no targets at all."""
+    """A one-node cluster takes the fast path, which needs no targets at all."""
     view = View(1, Layout.founded(LayoutNode(NodeId("a")), 8), NodeId("a"), [])
     assert view.alone
     targets = view.targets(3)
@@ -89,8 +89,8 @@ def test_lone_node_coordinates_everything() -> None:
     assert not View(1, view.layout, NodeId("b"), []).alone
 
 
-def test_node_without_a_layout_reaches_nobody() -> None:
-    """It was born into a cluster whose layout it has not heard of yet."""
+def test_node_without_a_layout_reaches_no_node() -> None:
+    """The node has joined a cluster, but has not received its layout yet."""
     view = View(1, Layout.empty(8), NodeId("a"), [])
     targets = view.targets(3)
     assert (view.me, view.alone, targets.n, targets.everywhere) == (-1, False, 0, False)
@@ -99,7 +99,7 @@ def test_node_without_a_layout_reaches_nobody() -> None:
     assert view.preference(0, 3) == ()
 
 
-def test_targets_are_made_once_and_never_change() -> None:
+def test_targets_are_cached_and_read_only() -> None:
     """The data path asks for them with every batch."""
     view = View(1, layout_of(nodes_of(4)), NodeId("n000"), [])
     targets = view.targets(3)
@@ -115,8 +115,8 @@ def test_targets_are_made_once_and_never_change() -> None:
             array[0] = 0
 
 
-def test_order_is_the_layouts_own() -> None:
-    """A view is made for every node that comes or goes; the order is not made again."""
+def test_views_share_the_order_array_of_their_layout() -> None:
+    """A view is built whenever a node goes up or down, so the order must not be recomputed."""
     layout = layout_of(nodes_of(5))
     assert View(1, layout, STRANGER, []).order is View(2, layout, STRANGER, layout.names).order
 
@@ -137,20 +137,21 @@ def test_partition_is_the_top_bits_of_the_digest(digests: list[bytes], bits: int
 
 
 def test_every_partition_is_found() -> None:
-    """The first digests of a partition are in it, and no partition is left out."""
+    """The first digest of each partition maps to that partition, and no partition is left out."""
     view = View(1, layout_of(nodes_of(3), 1024), STRANGER, [])
     assert view.partitions_of(1024, bytearray(partition_digests(view.layout))).tolist() == list(range(1024))
 
 
 def test_too_few_digests_are_refused() -> None:
-    """A count that does not match its buffer is a bug of the caller, not a partition by chance."""
+    """A count that does not match its buffer is a bug in the caller, and must not yield a random
+    partition."""
     view = View(1, layout_of(nodes_of(3)), STRANGER, [])
     with pytest.raises(ValueError, match="buffer"):
         view.partitions_of(2, bytes(31))
 
 
 def test_preference_is_the_primaries_then_the_fallbacks() -> None:
-    """As `SADIK.EXPLAIN` shows it; who is up does not matter."""
+    """This is what `SADIK.EXPLAIN` shows. It does not depend on which nodes are up."""
     layout = layout_of(nodes_of(5))
     view = View(1, layout, STRANGER, [])
     partition = view.partition_of(kernel.address_digest(b"0", b"key"))
@@ -162,10 +163,10 @@ def test_preference_is_the_primaries_then_the_fallbacks() -> None:
 
 @settings(max_examples=60)
 @given(clusters(), clusters(), st.integers(1, 4), st.integers(1, 6), st.data())
-def test_writes_reach_both_layouts_while_data_moves(
+def test_writes_reach_both_layouts_during_rebalancing(
     first: tuple[LayoutNode, ...], second: tuple[LayoutNode, ...], replicas: int, n: int, data: st.DataObject
 ) -> None:
-    """Reads ask one layout, the earlier one until all replicas are whole; writes need the other as well."""
+    """Reads use one layout, the old one until all new replicas are complete. Writes go to both."""
     before = layout_of(first, 16, replicas)
     layout = moving(before, layout_of(second, 16, replicas))
     up = data.draw(st.sets(st.sampled_from(layout.all_nodes)))
@@ -175,10 +176,14 @@ def test_writes_reach_both_layouts_while_data_moves(
         view = View(1, layout, me, up)
         targets = view.targets(n)
         for partition in range(16):
-            expected = [one.names[number] for one in (reads, writes) for number in one.order[partition, :n]]
+            expected = [
+                source.names[number] for source in (reads, writes) for number in source.order[partition, :n]
+            ]
             assert view.owners(partition, n) == tuple(dict.fromkeys(expected))
-            beside = targets.also or targets
-            assert names(view, beside.primaries[partition]) == set(expected[min(n, len(reads.names)) :])
+            write_targets = targets.also or targets
+            assert names(view, write_targets.primaries[partition]) == set(
+                expected[min(n, len(reads.names)) :]
+            )
             assert names(view, targets.primaries[partition]) == set(view.preference(partition, n))
             alone = View(1, replace(reads, step=SETTLED, before=None), me, up).targets(n)
             assert targets.live_primaries[partition] == alone.live_primaries[partition]
@@ -187,7 +192,7 @@ def test_writes_reach_both_layouts_while_data_moves(
 
 
 def moving(before: Layout, after: Layout) -> Layout:
-    """A layout that takes the place of another, and is still to be copied."""
+    """Return a layout that replaces ``before`` and is in the copying step."""
     return replace(after, version=before.version + 1, step=COPYING, before=before)
 
 
@@ -197,10 +202,10 @@ def names(view: View, numbers: npt.NDArray[np.uint16]) -> set[NodeId]:
 
 @settings(max_examples=100)
 @given(clusters(), st.sampled_from([1, 64]), st.data())
-def test_another_live_primary_coordinates_for_an_unfit_one(
+def test_another_live_primary_replaces_a_degraded_coordinator(
     nodes: tuple[LayoutNode, ...], partitions: int, data: st.DataObject
 ) -> None:
-    """Where there is none, all stays as it is: a refusal is better than a coordinator that nobody expects."""
+    """If there is none, the coordinator stays: a refusal is better than an unexpected coordinator."""
     layout = layout_of(nodes, partitions)
     up, degraded = (data.draw(st.sets(st.sampled_from(layout.names))) for _ in range(2))
     view = View(1, layout, data.draw(st.sampled_from(layout.names)), up)
@@ -208,11 +213,13 @@ def test_another_live_primary_coordinates_for_an_unfit_one(
     for partition, number in enumerate(selection.coordinators(targets, degraded).tolist()):
         usual = int(selection.coordinators(targets)[partition])
         fit = [
-            one
-            for one in targets.primaries[partition].tolist()
-            if view.up[one] and view.nodes[one] not in degraded
+            primary
+            for primary in targets.primaries[partition].tolist()
+            if view.up[primary] and view.nodes[primary] not in degraded
         ]
         if usual == NO_NODE or view.nodes[usual] not in degraded or not fit:
             assert number == usual
         else:
-            assert number == min(fit, key=lambda one: (view.sites[one], (one - view.me - 1) % 0x10000))
+            assert number == min(
+                fit, key=lambda primary: (view.sites[primary], (primary - view.me - 1) % 0x10000)
+            )

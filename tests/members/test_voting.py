@@ -1,4 +1,4 @@
-"""Votes: a node that agreed to one commit agrees to no other one for a while, and not for ever."""
+"""Votes on layout commits: a node that voted for one commit refuses others, until the vote expires."""
 
 from __future__ import annotations
 
@@ -13,44 +13,44 @@ from tests.members.cluster import committed, ended, idle, started
 from tests.network import ScriptedNetwork, run
 
 
-def test_a_vote_is_held_for_a_while() -> None:
-    """Two administrators at two nodes: one of them hears that the other is at it."""
+def test_vote_blocks_other_commits_until_it_expires() -> None:
+    """Two administrators commit at two nodes, and the second learns that a commit is in progress."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
-        one, other, third = (runner.members for runner in runners)
-        one.stage(LayoutChange("weight", NodeId("amber"), capacity=200))
+        first, second, third = (runner.members for runner in runners)
+        first.stage(LayoutChange("weight", NodeId("amber"), capacity=200))
         await idle(*runners)
-        layout = one.state.layout
-        assert third.commits._voter.vote(one.me, 3, layout.digest) == ""
-        assert third.commits._voter.vote(one.me, 3, layout.digest) == ""
-        assert other.commits._voter.vote(one.me, 3, layout.digest) == ""
+        layout = first.state.layout
+        assert third.commits._voter.vote(first.me, 3, layout.digest) == ""
+        assert third.commits._voter.vote(first.me, 3, layout.digest) == ""
+        assert second.commits._voter.vote(first.me, 3, layout.digest) == ""
         with pytest.raises(QuorumMissed, match="amber is about to commit"):
-            await other.commit(other.plan())
+            await second.commit(second.plan())
         clock.pass_ms(VOTE_HOLD_MS)
-        await other.commit(other.plan())
-        assert other.state.layout.version == 3
+        await second.commit(second.plan())
+        assert second.state.layout.version == 3
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_vote_is_free_again_however_often_its_holder_asks() -> None:
-    """An operator who was refused tries one node after the other, and each keeps some of the votes."""
+def test_vote_expires_however_often_its_holder_asks_again() -> None:
+    """An operator who was refused tries one node after another, and each node holds some of the votes."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
-        one, other, third = (runner.members for runner in runners)
-        digest = one.state.layout.digest
+        first, second, third = (runner.members for runner in runners)
+        digest = first.state.layout.digest
         for _ in range(4):
-            assert third.commits._voter.vote(one.me, 3, digest) == ""
-            assert "amber" in third.commits._voter.vote(other.me, 3, digest)
+            assert third.commits._voter.vote(first.me, 3, digest) == ""
+            assert "amber" in third.commits._voter.vote(second.me, 3, digest)
             clock.pass_ms(VOTE_HOLD_MS // 4)
-        assert third.commits._voter.vote(other.me, 3, digest) == ""
+        assert third.commits._voter.vote(second.me, 3, digest) == ""
         await ended(*runners)
 
     run(scenario())

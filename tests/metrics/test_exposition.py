@@ -1,4 +1,4 @@
-"""The texts of several processes become one."""
+"""Merging the metric expositions of several processes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from sadik.metrics.registry import Registry
 @pytest.mark.parametrize(
     ("accept", "end"), [("", []), ("application/openmetrics-text; version=1.0.0", ["# EOF"])]
 )
-def test_each_family_stands_once(accept: str, end: list[str]) -> None:
-    """Also a family that only one process has."""
+def test_each_metric_family_appears_once(accept: str, end: list[str]) -> None:
+    """This includes a family that only one process exports."""
     texts = []
     for number, names in enumerate((["sadik_both"], ["sadik_second", "sadik_both"]), 1):
         registry = Registry(process=False)

@@ -12,8 +12,8 @@ from sadik.metrics import Counter, Gauge, Histogram
 from sadik.metrics.instruments import BYTES, CHILDREN_MAX, COUNTS, SECONDS
 
 
-def test_children_are_made_once_and_count_apart() -> None:
-    """A kept child is the instrument's own state, whoever asks again."""
+def test_children_are_cached_and_count_separately() -> None:
+    """``labels`` returns the same child every time, so a caller can keep it."""
     counter = Counter("sadik_commands_total", "", ("command", "outcome"))
     get_ok = counter.labels("get", "ok")
     get_ok.add(3)
@@ -26,7 +26,7 @@ def test_children_are_made_once_and_count_apart() -> None:
 
 
 def test_instrument_without_labels_has_one_child_from_the_start() -> None:
-    """It is exported as 0 before the first event, so that rates start right."""
+    """It is exported as 0 before the first event, so that rates are right from the start."""
     gauge = Gauge("sadik_connections", "")
     assert [child.value for _, child in gauge.children()] == [0.0]
     gauge.child.set(5)
@@ -43,7 +43,7 @@ def test_wrong_number_of_label_values_is_refused() -> None:
 
 
 def test_label_sets_are_bounded() -> None:
-    """A label that follows user input shows as an error instead of eating memory."""
+    """A label derived from user input raises an error instead of exhausting memory."""
     counter = Counter("sadik_keys_total", "", ("key",))
     for number in range(CHILDREN_MAX):
         counter.labels(str(number))
@@ -56,8 +56,10 @@ def test_label_sets_are_bounded() -> None:
     st.lists(st.floats(-1e6, 1e6), min_size=1, max_size=8, unique=True).map(sorted),
     st.lists(st.tuples(st.floats(-2e6, 2e6), st.integers(1, 9)), max_size=30),
 )
-def test_histogram_counts_as_le_says(bounds: list[float], observations: list[tuple[float, int]]) -> None:
-    """Below and at each upper bound lie exactly the values that are not above it."""
+def test_histogram_buckets_have_inclusive_upper_bounds(
+    bounds: list[float], observations: list[tuple[float, int]]
+) -> None:
+    """The cumulative count at each bound (``le``) is exactly the number of values not above it."""
     child = Histogram("sadik_seconds", "", bounds).child
     for value, count in observations:
         child.observe(value, count)

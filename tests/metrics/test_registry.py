@@ -64,7 +64,7 @@ def test_accept_header_chooses_openmetrics() -> None:
     assert expose(filled(), "*/*")[1].startswith("text/plain")
 
 
-def test_collector_function_is_asked_at_every_scrape() -> None:
+def test_collector_function_is_called_at_every_scrape() -> None:
     """Statistics that a component keeps anyway need no instrument of their own."""
     registry = Registry(process=False)
     written = 0
@@ -81,7 +81,7 @@ def test_collector_function_is_asked_at_every_scrape() -> None:
 
 
 def test_failing_callback_is_counted_and_hides_nothing_else(caplog: pytest.LogCaptureFixture) -> None:
-    """When a part is broken the other figures matter most."""
+    """When a component is broken, the other metrics matter most."""
     registry = filled()
 
     def broken() -> float:
@@ -132,8 +132,8 @@ def test_registries_are_independent() -> None:
     assert samples(second)["sadik_commands_total", ()] == 0
 
 
-def test_process_figures_come_with_the_registry() -> None:
-    """Memory, processor time, open files and collections are there under their usual names."""
+def test_registry_exports_process_metrics() -> None:
+    """Memory, CPU time, open files and garbage collections are exported under their standard names."""
     names = {name for name, _ in samples(Registry())}
     assert {
         "process_resident_memory_bytes",

@@ -44,7 +44,7 @@ def mutants(
         return
     if scenario is not None:
         if len(wanted) != 1:
-            found = ", ".join(f'"{one.name}"' for one in wanted if names)
+            found = ", ".join(f'"{mutant.name}"' for mutant in wanted if names)
             raise click.UsageError(f"--scenario needs one --mutant{found and f', and these are {found}'}")
         sys.exit(0 if _is_noticed(wanted[0], scenario, record) else 1)
     if record is not None:
@@ -53,16 +53,16 @@ def mutants(
     with progress_bar() as progress:
         bar = progress.add_task("mutants", total=len(wanted), note="")
 
-        def tell(note: str) -> None:
+        def report(note: str) -> None:
             progress.update(bar, note=note)
             progress.refresh()
 
-        for done in _hunts([one.name for one in wanted], seeds_max, jobs, tell):
+        for done in _hunts([mutant.name for mutant in wanted], seeds_max, jobs, report):
             hunts[done.name] = done
             progress.update(bar, advance=1)
             progress.refresh()
     console = people()
-    for part in _tables([hunts[one.name] for one in wanted]):
+    for part in _tables([hunts[mutant.name] for mutant in wanted]):
         console.print(part)
     sys.exit(0 if all(hunt.caught for hunt in hunts.values()) else 1)
 
@@ -74,25 +74,25 @@ def _description(mutant: Mutant) -> str:
 
 
 def _is_noticed(mutant: Mutant, path: str, record: str | None) -> bool:
-    """Play a scenario without the bug and with it, and print what the bug changes."""
-    # The first play also forms the cluster, which the shipped code must do.
-    story, outputs = play_file(path, None)
+    """Run a scenario without the bug and with it, and print what the bug changes."""
+    # The first run also forms the cluster, which must be done by the unmutated code.
+    scenario, outputs = play_file(path, None)
     with mutant.planted():
         _, mutated = play_file(path, record, mutant.name)
-    difference = parse(story.render(outputs)).difference(mutated)
+    difference = parse(scenario.render(outputs)).difference(mutated)
     print(difference or f'The scenario goes the same way with the bug "{mutant.name}".')
     return bool(difference)
 
 
-def _hunts(names: list[str], seeds_max: int, jobs: int, tell: Callable[[str], None]) -> Iterator[Hunt]:
-    """As they end."""
+def _hunts(names: list[str], seeds_max: int, jobs: int, report: Callable[[str], None]) -> Iterator[Hunt]:
+    """Yield the hunts in order of completion."""
     if jobs == 1:
         for name in names:
-            yield hunt(by_name(name), seeds_max, lambda seeds, name=name: tell(f"{name}, seed {seeds:,}"))
+            yield hunt(by_name(name), seeds_max, lambda seeds, name=name: report(f"{name}, seed {seeds:,}"))
         return
     with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
         for done in as_completed([pool.submit(hunt_by_name, name, seeds_max) for name in names]):
-            tell(done.result().name)
+            report(done.result().name)
             yield done.result()
 
 
@@ -100,23 +100,23 @@ def _tables(hunts: Sequence[Hunt]) -> Iterator[RenderableType]:
     rows = table("rows", "mutant", "caught by", "one cluster", "profile")
     for name in ("seed", "after seeds", "CPU s"):
         rows.add_column(name, justify="right")
-    for one in hunts:
-        caught = Text(", ".join(one.invariants)) if one.caught else Text("survives", style="red")
+    for result in hunts:
+        caught = Text(", ".join(result.invariants)) if result.caught else Text("survives", style="red")
         rows.add_row(
-            ", ".join(by_name(one.name).rows),
-            one.name,
+            ", ".join(by_name(result.name).rows),
+            result.name,
             caught,
-            "yes" if one.claims else "",
-            one.profile,
-            str(one.seed) if one.seed >= 0 else "",
-            f"{one.seeds:,}",
-            f"{one.cpu_s:.0f}",
+            "yes" if result.claims else "",
+            result.profile,
+            str(result.seed) if result.seed >= 0 else "",
+            f"{result.seeds:,}",
+            f"{result.cpu_s:.0f}",
         )
     yield rows
-    for one in hunts:
-        for alarm in one.false_alarms:
+    for result in hunts:
+        for alarm in result.false_alarms:
             text = f"{alarm.violation.invariant} {alarm.violation.text}"
-            where = f"{one.name}: {alarm.profile} {alarm.seed} fails without it, too: "
+            where = f"{result.name}: {alarm.profile} {alarm.seed} fails without it, too: "
             yield Text(where + text, style="yellow")
     caught = [hunt for hunt in hunts if hunt.caught]
     last = max((one.seeds for one in caught if one.seed >= 0), default=0)

@@ -1,4 +1,4 @@
-"""Bugs of restores and imports that only some kinds of buckets or records show."""
+"""Restore and import bugs that show only with some kinds of buckets or records."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ _EVERY_KIND = "test_every_kind_of_record_comes_back_in_each_kind_of_bucket"
 
 @mutant("E1", claims=(_EVERY_KIND,))
 def a_restore_takes_a_counted_element_for_a_removed_one() -> Iterator[None]:
-    """A restore leaves out the removed elements of an exact bucket, which have no value. But a field that
-    only HINCRBY has written has none either."""
+    """A restore skips the removed elements of a strongly consistent bucket, which have no value. But a field
+    that only HINCRBY has written has none either."""
 
     def look(stored: bytes, *rest: Any) -> Any:
         view = typed.look(stored, *rest)

@@ -65,7 +65,7 @@ WITHOUT: Final[dict[str, str]] = {
     "find this bug, because simulated nodes send only what real nodes send. `tests/kernels` and "
     "`tests/comms` feed decoders and links with other bytes.",
 }
-"""Why a row has no mutant."""
+"""For each historic bug without a mutant, the reason."""
 
 
 def by_name(name: str) -> Mutant:
@@ -78,10 +78,10 @@ def by_name(name: str) -> Mutant:
 
 
 def chosen(words: Sequence[str]) -> list[Mutant]:
-    """Mutants by their names or rows, in the order of the catalogue; all for no words.
+    """Return the mutants with these names or rows, in catalogue order; all if ``words`` is empty.
 
     Raises:
-        KeyError: A word is neither.
+        KeyError: A word is neither a name nor a row.
     """
     for word in words:
         if not any(word in (mutant.name, *mutant.rows) for mutant in MUTANTS):

@@ -26,8 +26,9 @@ from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_han
 
 @mutant("Z1", caught_by=("D1", "D2"), profiles=("rot",))
 def actor_kept_after_a_loss() -> Iterator[None]:
-    """riak_kv#679, the lost clock. A node has lost its copy of a key, here by rot. It coordinates the next
-    write under the same actor. The others take its earlier writes for replaced, and drop them."""
+    """riak_kv#679, the lost clock. A node has lost its copy of a key, here through corruption. It coordinates
+    the next write under the same actor. The other replicas treat its earlier writes as superseded, and drop
+    them."""
     with replaced(Store, "redraw_actor", _note_losses):
         yield
 
@@ -53,8 +54,8 @@ def a_fallback_forgets_its_writes() -> Iterator[None]:
 
 @mutant("Z3", claims=("test_a_write_replaces_nothing_that_was_in_a_lost_record",))
 def merge_takes_an_error_for_absence() -> Iterator[None]:
-    """riak_kv#679, at a merge. A record cannot be read, and the merge of a write from another node takes it
-    for absent. Nobody notes a loss, so the actor stays, and its next write replaces the lost values. Riak had
+    """riak_kv#679, at a merge. A record cannot be read, and the merge of a write from another node treats it
+    as absent. No loss is recorded, so the actor stays, and its next write replaces the lost values. Riak had
     this bug even with actor epochs."""
     merge = Store._merge
 
@@ -68,8 +69,8 @@ def merge_takes_an_error_for_absence() -> Iterator[None]:
 
 @mutant("S5", caught_by=("S5", "Q1", "D1", "D2", "T1"), profiles=("rot", "disks"))
 def errors_are_answered_as_absence() -> Iterator[None]:
-    """riak_kv#679 and CORDS (FAST 2017). A read that fails is answered by "not found". The answer counts
-    towards R, and nobody notes a loss."""
+    """riak_kv#679 and CORDS (FAST 2017). A read that fails is answered with "not found". The answer counts
+    towards R, and no loss is recorded."""
     read = LogEngine.read_batch
 
     def absent(self: LogEngine, *arguments: Any) -> Any:
@@ -112,8 +113,8 @@ def _bury(store: Store, key: bytes, name: bytes) -> None:
     batch = columns.Batch.of_sets([(key, name, left)])
     store.resolve_buckets(batch)
     batch.flags[0] = segment.FLAG_DEAD
-    for column, one in ((batch.before, mine), (batch.after, left)):
-        column[:] = versions.fingerprint(key, one).to_bytes(8, sys.byteorder)
+    for column, stored in ((batch.before, mine), (batch.after, left)):
+        column[:] = versions.fingerprint(key, stored).to_bytes(8, sys.byteorder)
     store.commit_batch(batch, ())
 
 
@@ -138,7 +139,7 @@ def actor_kept_on_disk() -> Iterator[None]:
 @mutant("Z11", caught_by=("D4",), profiles=("siblings",), fast=True)
 def plain_version_vectors() -> Iterator[None]:
     """Sibling explosion. All siblings of a key share one clock, so a write replaces them only if its context
-    has seen all of them. Two clients that read and write in turns leave more siblings each time."""
+    has seen all of them. Two clients that alternately read and write leave more siblings each time."""
     event = versions.event
 
     def whole(current: bytes, covers: versions.Entries | None, *rest: Any) -> bytes:

@@ -1,8 +1,9 @@
 """Runs tests while a mutant is planted in the shipped code.
 
-Some are claims on one small cluster (``test_one_cluster*.py``, and some in ``tests/features/consistent``).
-They take a second, and ask for states that seeds seldom reach. Others are random stories beside a model. Of
-those only the examples of a quick run count.
+A mutant's *claims* are the tests that must fail with it. Some run on one small cluster
+(``test_one_cluster*.py``, and some in ``tests/features/consistent``). They take a second, and set up states
+that seeds seldom reach. Others check random scenarios against a model, and only the examples of a quick run
+count for those.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from tests.sim import test_doctor, test_one_cluster, test_one_cluster_moves
 from tests.sim.programs import test_operations
 from tests.slow_links import test_stop_hooks
 
-_STORIES = {
+_SCENARIO_TESTS = {
     name: value
     for module in (
         test_cold_reads,
@@ -67,7 +68,7 @@ _STORIES = {
     for name, value in vars(module).items()
     if name.startswith("test_")
 }
-_CLAIMS = _STORIES | {
+_CLAIMS = _SCENARIO_TESTS | {
     name: value
     for module in (
         test_backpressure,
@@ -93,12 +94,12 @@ _CLAIMS = _STORIES | {
     )
     for name, value in vars(module).items()
 }
-STORIES = frozenset(_STORIES)
-"""Names of the tests that tell random stories."""
+STORIES = frozenset(_SCENARIO_TESTS)
+"""Names of the tests that run random scenarios."""
 
 
 def broken_claims(mutant: Mutant) -> tuple[str, ...]:
-    """The mutant's claims that do not hold with it."""
+    """Return the mutant's claims that fail while it is planted."""
     with mutant.planted():
         return tuple(name for name in mutant.claims if not _holds(_CLAIMS[name]))
 
@@ -119,17 +120,17 @@ def _call(claim: Callable[..., None], arguments: dict[str, Any]) -> None:
 
 
 def _cases(claim: Callable[..., None]) -> Iterator[dict[str, Any]]:
-    """The arguments that pytest calls a claim with in a quick run, by its marks."""
+    """Yield the arguments that pytest passes to a claim in a quick run, according to its marks."""
     choices: list[list[dict[str, Any]]] = []
     for mark in getattr(claim, "pytestmark", ()):
         names, values = mark.args
         wanted = names.split(",") if isinstance(names, str) else names
         rows = []
-        for one in values:
-            if not hasattr(one, "marks"):
-                rows.append(one if len(wanted) > 1 else (one,))
-            elif not any(own.name == "deep" for own in one.marks):
-                rows.append(one.values)
+        for case in values:
+            if not hasattr(case, "marks"):
+                rows.append(case if len(wanted) > 1 else (case,))
+            elif not any(case_mark.name == "deep" for case_mark in case.marks):
+                rows.append(case.values)
         choices.append([dict(zip(wanted, row, strict=True)) for row in rows])
     for chosen in product(*choices):
         yield {name: value for part in chosen for name, value in part.items()}

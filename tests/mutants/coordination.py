@@ -1,4 +1,4 @@
-"""Bugs of quorums, forwards and verdicts."""
+"""Bugs of quorums, forwarding and the outcomes reported to clients."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
         unanswered: Any = self.quorums.unanswered
         fail_forward = unanswered.fail_forward
 
-        def repeat(asked: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
+        def repeat(request: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
             if not sent or self.view.alone:
-                fail_forward(asked, reason, sent=sent)
+                fail_forward(request, reason, sent=sent)
                 return
-            part = self._sub_batch(asked.pending, asked.index)
+            part = self._sub_batch(request.pending, request.index)
             part.deadline_ns = self.deadline_ns()
-            asked.pending.outstanding -= 1
+            request.pending.outstanding -= 1
             self.run(part, quorum.CLIENT)
 
         unanswered.fail_forward = repeat
@@ -136,8 +136,8 @@ def a_node_without_the_key_votes() -> Iterator[None]:
     def vote(self: BatchCoordinator, pending_batch: PendingBatch, source: int) -> int:
         found = route(self, pending_batch, source)
         if source == quorum.READER:
-            places = pending_batch.batch.routing
-            places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
+            routing = pending_batch.batch.routing
+            routing[:] = routing.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
     with overridden(assembly, "BatchCoordinator", route=vote):
@@ -150,8 +150,8 @@ def a_node_without_the_key_votes() -> Iterator[None]:
     claims=("test_a_bucket_asks_for_the_quorums_that_it_was_given_last",),
 )
 def properties_are_looked_up_once() -> Iterator[None]:
-    """A coordinator remembers the R and W of a bucket until the layout changes, or a node goes down or comes
-    up. A raised R or W has no effect until then."""
+    """A coordinator caches the R and W of a bucket until the layout changes, or a node goes down or comes up.
+    A raised R or W has no effect until then."""
     route = BatchCoordinator.route
 
     def remembered(self: BatchCoordinator, pending_batch: PendingBatch, source: int) -> int:
@@ -204,7 +204,7 @@ def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
 def an_update_asks_and_does_not_listen() -> Iterator[None]:
     """The coordinator of an APPEND or SETNX waits for R replicas, and does not merge their answers. It writes
     on its own older value."""
-    with overridden(batches, "Updates", _merge_answers=lambda self, question, news: {}):
+    with overridden(batches, "Updates", _merge_answers=lambda self, request, newer: {}):
         yield
 
 

@@ -1,4 +1,4 @@
-"""Bugs of logs, syncs and what is read back."""
+"""Bugs of the log, fsync and recovery."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from tests.mutants.mutant import mutant, overridden, replaced
 @mutant("Z13", caught_by=("S1", "S3", "D2", "C1"), profiles=("restarts",))
 def the_higher_file_number_wins() -> Iterator[None]:
     """bitcask#148. Bitcask opens files in the order of their numbers, and the last file that has a key wins.
-    A merge that runs beside a write puts the old value into a file with a higher number."""
+    A merge that runs concurrently with a write puts the old value into a file with a higher number."""
     take = LogRecovery._take
 
-    def by_file(self: LogRecovery, made: Segment, pieces: Any) -> None:
+    def by_file(self: LogRecovery, log_segment: Segment, pieces: Any) -> None:
         if not hasattr(self.log, "met"):
             self.log.met = {}  # type: ignore[attr-defined]
         met: dict[bytes, int] = self.log.met  # type: ignore[attr-defined]
@@ -34,11 +34,11 @@ def the_higher_file_number_wins() -> Iterator[None]:
                 entry = unpack_entry(entries, number)
                 if (
                     entry.flags & segment.FLAG_SYSTEM
-                    or met.setdefault(entry.digest, made.number) == made.number
+                    or met.setdefault(entry.digest, log_segment.number) == log_segment.number
                 ):
                     at = number * segment.INDEX_ENTRY_BYTES
                     kept.append(entries[at : at + segment.INDEX_ENTRY_BYTES])
-            take(self, made, [b"".join(kept)])
+            take(self, log_segment, [b"".join(kept)])
 
     with replaced(LogRecovery, "_take", by_file):
         yield
@@ -46,7 +46,7 @@ def the_higher_file_number_wins() -> Iterator[None]:
 
 @mutant("Z14", caught_by=("S2", "S3", "S4", "D2"), profiles=("restarts",))
 def snapshots_are_believed() -> Iterator[None]:
-    """bitcask#15. An open believes a hint file, here a snapshot of the index. It checks neither the CRC nor
+    """bitcask#15. Recovery trusts a hint file, here a snapshot of the index. It checks neither the CRC nor
     the length, nor whether the data file has these records."""
 
     def trusting(file: Any) -> snapshot.Snapshot:
@@ -79,7 +79,7 @@ def zeros_are_an_empty_key() -> Iterator[None]:
 @mutant("Z20", caught_by=("S1", "D2", "T1"), profiles=("powercuts", "crashes"))
 def acknowledged_before_the_sync() -> Iterator[None]:
     """NATS#7564. In the mode that promises durable writes, a write is acknowledged when the operating system
-    has it. A power cut takes the write from all replicas at once."""
+    has it. A power cut loses the write on all replicas at once."""
     with replaced(SyncService, "pending", lambda self, ticket: False):
         yield
 
@@ -96,8 +96,8 @@ def a_failed_sync_is_swallowed() -> Iterator[None]:
 
 @mutant("Z23", caught_by=("S4", "D5"), profiles=("rot",))
 def rotten_values_are_read_and_spread() -> Iterator[None]:
-    """CORDS (FAST 2017). Reads return a value although its checksum is wrong. Read repair and exchange then
-    copy it over good values."""
+    """CORDS (FAST 2017). Reads return a value although its checksum is wrong. Read repair and anti-entropy
+    then copy it over good values."""
     read = LogEngine.read_batch
 
     def unchecked(self: LogEngine, count: int, digests: Any, *rest: Any) -> ReadBatch:
@@ -106,7 +106,7 @@ def rotten_values_are_read_and_spread() -> Iterator[None]:
             return batch
         view, offsets = memoryview(digests).cast("B"), memoryview(batch.offsets).cast("q")
         parts: list[bytes] = []
-        places = [0]
+        new_offsets = [0]
         for index, status in enumerate(batch.status):
             part: bytes | None = bytes(batch.data[offsets[index] : offsets[index + 1]])
             if status == ERROR:
@@ -116,9 +116,9 @@ def rotten_values_are_read_and_spread() -> Iterator[None]:
                 else:
                     batch.status[index] = STORED
             parts.append(part or b"")
-            places.append(places[-1] + len(parts[-1]))
+            new_offsets.append(new_offsets[-1] + len(parts[-1]))
         joined = b"".join(parts)
-        packed = bytearray(b"".join(place.to_bytes(8, "little") for place in places))
+        packed = bytearray(b"".join(offset.to_bytes(8, "little") for offset in new_offsets))
         return ReadBatch(batch.taken, batch.status, bytearray(joined), packed)
 
     with replaced(LogEngine, "read_batch", unchecked):
@@ -126,17 +126,17 @@ def rotten_values_are_read_and_spread() -> Iterator[None]:
 
 
 def _raw(engine: LogEngine, digest: bytes) -> bytes | None:
-    """The value of a record, whatever its checksum says; None where its header does not tell where it is."""
+    """Return a record's value, ignoring its checksum; None if its header does not locate the value."""
     found = engine._keydir.find(digest)
-    made = None if found is None else engine._log.segments.get(found.segment)
-    if found is None or made is None:
+    log_segment = None if found is None else engine._log.segments.get(found.segment)
+    if found is None or log_segment is None:
         return None
-    file = engine._log.files.open(made.path)
+    file = engine._log.files.open(log_segment.path)
     try:
         data = file.read_at(1 << 20, found.offset)
     finally:
         file.close()
-    scan = made.codec.scan(data, found.offset, found.offset + len(data))
+    scan = log_segment.codec.scan(data, found.offset, found.offset + len(data))
     if not scan.entries:
         return None
     length = unpack_entry(scan.entries, 0).length
@@ -145,7 +145,7 @@ def _raw(engine: LogEngine, digest: bytes) -> bytes | None:
 
 @mutant("Z24", caught_by=("S1", "D2", "T1"), profiles=("powercuts",))
 def names_are_not_synced() -> Iterator[None]:
-    """The bytes of a new segment are synced, but its directory is not. A power cut takes the whole file, with
+    """The bytes of a new segment are synced, but its directory is not. A power cut loses the whole file, with
     all acknowledged writes in it."""
     begin: Callable[[Log], Any] = Log.begin_round
 

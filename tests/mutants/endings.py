@@ -1,4 +1,7 @@
-"""Bugs at the end of counters and collections. Each context plants one in the nodes that start within it."""
+"""Bugs in the deletion and expiry of counters and collections.
+
+Each context manager plants its bug in the nodes that start within it.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,8 @@ from tests.mutants.mutant import replaced, wrapped_handlers
 
 @contextmanager
 def an_outdated_expiry_removes_elements() -> Iterator[None]:
-    """A replica removes the elements of a key by the expiry that it knows, and asks nobody. When it hears of
-    a later expiry, it does not fetch them."""
+    """A replica removes a key's elements according to its local expiry, without asking other replicas. When
+    it learns of a later expiry, it does not fetch the elements again."""
     with (
         replaced(CollectionCollector, "_has_replicas", lambda self, bucket: False),
         replaced(AntiEntropy, "note_gap", lambda self, bucket: None),
@@ -28,8 +31,8 @@ def an_outdated_expiry_removes_elements() -> Iterator[None]:
 
 @contextmanager
 def an_expiry_ends_only_older_stamps() -> Iterator[None]:
-    """The expiry of a key ends only the writes whose stamps lie before it. A counter or collection that a
-    fast clock has begun after that time stays for ever."""
+    """The expiry of a key hides only the writes with earlier timestamps. A counter or collection that a node
+    with a fast clock has created after that time stays for ever."""
 
     def backdating(handler: Any, call: Any) -> Any:
         reply, record = handler(call), call.record
@@ -43,7 +46,7 @@ def an_expiry_ends_only_older_stamps() -> Iterator[None]:
 
 
 def _with_heads_before_their_expiry(stored: bytes) -> bytes:
-    """The kernels end all that is stamped before the head, so the head gets the stamp of its expiry."""
+    """Give the head the timestamp of its expiry, because the kernels hide all that is older than the head."""
     entries, values = versions.decode(stored)
     seen, left = dict(entries), []
     for value in values:
@@ -81,6 +84,6 @@ def the_dot_of_an_increment_is_not_backdated() -> Iterator[None]:
 
 @contextmanager
 def a_settle_limits_backdating_at_once() -> Iterator[None]:
-    """In a cache, an update ranks above an eviction's stamp, and so above a blind write that is in flight."""
+    """In a cache, an update ranks above an eviction's timestamp, and so above a blind write in flight."""
     with replaced(PurgeHistory, "_advance_clock", PurgeHistory._limit_backdating):
         yield

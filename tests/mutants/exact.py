@@ -1,4 +1,4 @@
-"""Bugs of exact buckets. Each one drops a rule on which their safety rests."""
+"""Bugs of strongly consistent buckets. Each one drops a rule on which their safety rests."""
 
 from __future__ import annotations
 
@@ -22,28 +22,28 @@ from sadik.node.ranges import digest_range
 from sadik.storage.log_files import SegmentWriter
 from tests.mutants.mutant import mutant, replaced
 
-_EXACT = ("exact",)
-_ANY = ("A1", "A2", "A3", "A4")
+_STRONG_PROFILES = ("exact",)
+_STRONG_INVARIANTS = ("A1", "A2", "A3", "A4")
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def a_follower_breaks_its_promise() -> Iterator[None]:
-    """A replica follows any owner that invites it. So a deposed owner gets a majority again."""
+    """A replica follows any leader that invites it. So a deposed leader gets a majority again."""
     follow = StrongBucket._follow
 
-    def forgetful(self: Any, talk: Any, join: Any) -> None:
+    def forgetful(self: Any, session: Any, join: Any) -> None:
         for origin in join.origins:
             promised = self.hard_state.promised
             promised[origin.partition] = min(promised[origin.partition], join.position.ballot)
-        follow(self, talk, join)
+        follow(self, session, join)
 
     with replaced(StrongBucket, "_follow", forgetful):
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def a_round_is_confirmed_before_its_sync() -> Iterator[None]:
-    """Replicas confirm writes that are only in memory, and a power cut takes them."""
+    """Replicas confirm writes that are only in memory, and a power cut loses them."""
     when_durable = HardState.when_durable
 
     def at_once(self: Any, done: Any) -> None:
@@ -56,7 +56,8 @@ def a_round_is_confirmed_before_its_sync() -> Iterator[None]:
 
 @mutant("A1", claims=("test_an_owner_that_is_cut_off_answers_no_read",))
 def reads_need_no_round() -> Iterator[None]:
-    """An owner whose writes are all confirmed answers at once. After a pause it shows old values."""
+    """A leader whose writes are all confirmed answers reads at once. After a pause it returns stale
+    values."""
     confirm = Term.confirm
 
     def unasked(self: Any, done: Any, *rest: Any) -> None:
@@ -69,17 +70,17 @@ def reads_need_no_round() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=("A1",), profiles=_EXACT)
+@mutant("A1", caught_by=("A1",), profiles=_STRONG_PROFILES)
 def handlers_reply_without_a_majority() -> Iterator[None]:
-    """Only the fast path waits for its round. Other commands tell of writes that only the owner has."""
+    """Only the fast path waits for its round. Other commands reveal writes that only the leader has."""
     commit, confirm = StrongReplication.commit, Term.confirm
 
     def at_once(self: StrongReplication, *arguments: Any) -> Any:
         waiting: list[Any] = []
         with replaced(Term, "confirm", lambda *given: waiting.append(given)):
             refused = commit(self, *arguments)
-        for own, done, *rest in waiting:
-            confirm(own, lambda error: None, *rest)
+        for leader_term, done, *rest in waiting:
+            confirm(leader_term, lambda error: None, *rest)
             done(None)
         return refused
 
@@ -87,16 +88,16 @@ def handlers_reply_without_a_majority() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def the_source_needs_no_majority() -> Iterator[None]:
-    """A candidate goes on from the best copy that it has heard of, which is its own."""
+    """A candidate starts its term from the best copy that it has heard of, which is its own."""
     with replaced(voting, "is_majority", lambda voters, agreed: bool(voters)):
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def a_voter_ahead_of_the_source_counts() -> Iterator[None]:
-    """A voter that cannot give its later writes agrees to an older copy."""
+    """A voter that cannot supply its later writes votes for an older copy."""
 
     def source_of(copies: Any, me: Any, worst: int = INTACT) -> Any:
         intact = [node for node, copy in copies.items() if copy.condition >= worst]
@@ -108,9 +109,9 @@ def a_voter_ahead_of_the_source_counts() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def any_copy_is_a_source() -> Iterator[None]:
-    """A candidate goes on from a doubted or a mixed copy."""
+    """A candidate starts its term from an unverified or a mixed copy."""
     source_of = voting.source_of
 
     def trusting(copies: Any, me: Any, worst: int = INTACT) -> Any:
@@ -120,30 +121,30 @@ def any_copy_is_a_source() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def elections_ignore_lives() -> Iterator[None]:
-    """A replica that has lost its disk votes as before. With one that is behind it makes a majority."""
+    """A replica that has lost its disk votes as before. Together with a lagging one it forms a majority."""
 
     def by_names(voters: Any, agreed: Any) -> bool:
         names = {voter.node for voter in agreed}
         return bool(voters) and all(
-            2 * sum(it.node in names for it in voter) > len(voter) for voter in voters
+            2 * sum(member.node in names for member in voter) > len(voter) for voter in voters
         )
 
     with replaced(voting, "is_majority", by_names):
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def an_old_disk_keeps_its_life() -> Iterator[None]:
-    """The option ``accept_loss`` gives no new life, so a restored disk votes with what it had."""
+    """The option ``accept_loss`` begins no new incarnation, so a restored disk votes with its old data."""
     with replaced(HardState, "renew_incarnation", lambda self: None):
         yield
 
 
 @mutant("A1", claims=("test_old_and_new_voters_decide_together_in_between",))
 def voters_change_in_one_step() -> Iterator[None]:
-    """The new voters count at once. A majority of the old ones may not know, and elect a second owner."""
+    """The new voters count at once. A majority of the old ones may not know, and elect a second leader."""
     write = Term.write
 
     def abrupt(self: Any, *arguments: Any, voters: Any = None, **named: Any) -> None:
@@ -155,7 +156,7 @@ def voters_change_in_one_step() -> Iterator[None]:
 
 @mutant("A1", claims=("test_a_follower_that_lacks_records_confirms_no_write",))
 def a_follower_counts_while_it_copies() -> Iterator[None]:
-    """A write is confirmed by a replica that could not give it to the next owner."""
+    """A write is confirmed by a replica that could not supply it to the next leader."""
     on_message = Term._on_message
 
     def credulous(self: Any, follower: Any, message: Any) -> None:
@@ -167,16 +168,16 @@ def a_follower_counts_while_it_copies() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=("A1",), profiles=_EXACT)
+@mutant("A1", caught_by=("A1",), profiles=_STRONG_PROFILES)
 def expired_keys_are_not_deleted() -> Iterator[None]:
-    """The owner only hides an expired key. The key comes back when a clock is behind."""
+    """The leader only hides an expired key. The key reappears when a clock is behind."""
     with replaced(expiry, "has_expired", lambda term, name, stored, now_ms: False):
         yield
 
 
-@mutant("A4", caught_by=_ANY, profiles=_EXACT)
+@mutant("A4", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def every_copy_is_unchanged() -> Iterator[None]:
-    """A replica takes its owner's position without comparing records."""
+    """A replica adopts its leader's position without comparing records."""
     with (
         replaced(voting, "is_unchanged", lambda theirs, base, changed: True),
         replaced(following, "is_unchanged", lambda theirs, base, changed: True),
@@ -184,9 +185,10 @@ def every_copy_is_unchanged() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=_ANY, profiles=_EXACT)
+@mutant("A1", caught_by=_STRONG_INVARIANTS, profiles=_STRONG_PROFILES)
 def exact_stamps_are_the_wall_clock() -> Iterator[None]:
-    """A stamp is only above those of its own key. When the clock goes back, a later position looks older."""
+    """A timestamp exceeds only those of its own key. When the clock goes back, a later position looks
+    older."""
 
     def by_the_clock(self: Any, timestamp: int) -> int:
         return max(timestamp + 1, timestamp_at(self._host.clock.wall_ms()))
@@ -195,9 +197,9 @@ def exact_stamps_are_the_wall_clock() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=("A1",), profiles=_EXACT)
+@mutant("A1", caught_by=("A1",), profiles=_STRONG_PROFILES)
 def a_transaction_is_several_steps() -> Iterator[None]:
-    """The commands of MULTI run one by one, as if their keys had several owners."""
+    """The commands of MULTI run one by one, as if their keys had several leaders."""
     obstacle = transactions._non_atomic_command
 
     def always(job: Any) -> Any:
@@ -207,7 +209,7 @@ def a_transaction_is_several_steps() -> Iterator[None]:
         yield
 
 
-@mutant("A1", caught_by=("A1",), profiles=_EXACT, fast=True)
+@mutant("A1", caught_by=("A1",), profiles=_STRONG_PROFILES, fast=True)
 def a_write_leaves_the_mark() -> Iterator[None]:
     """EXEC runs although a watched key was written."""
     with replaced(WatchMarks, "_on_change", lambda self, *change: None):
@@ -216,7 +218,8 @@ def a_write_leaves_the_mark() -> Iterator[None]:
 
 @mutant("A4", claims=("test_a_replica_has_the_records_of_its_position_after_a_crash",))
 def a_position_is_stored_before_its_records() -> Iterator[None]:
-    """A step is two writes. After a crash between them, a replica lacks records of its position."""
+    """An atomic step is split into two writes. After a crash between them, a replica lacks records of its
+    position."""
     store_step = hard_state.store_step
 
     def in_two(store: Any, batch: Any, removed: Any, system: Any) -> int:
@@ -229,7 +232,8 @@ def a_position_is_stored_before_its_records() -> Iterator[None]:
 
 @mutant("A4", claims=("test_a_write_behind_the_compared_records_reaches_the_copy",))
 def a_copy_misses_writes_behind_its_pages() -> Iterator[None]:
-    """A follower leaves all writes of a partition to later pages, also those whose page has passed."""
+    """During a copy, a follower leaves all writes to later pages, even if their page has already been
+    copied."""
     filter_entry = CopyReceiver.filter_entry
 
     def forgetful(self: Any, packet: bytes, removed: Any) -> Any:
@@ -250,7 +254,7 @@ def a_copy_keeps_deleted_records() -> Iterator[None]:
 
 @mutant("A1", claims=("test_a_partition_with_small_differences_changes_in_one_step",))
 def half_a_copy_is_sound() -> Iterator[None]:
-    """A replica stores a part of the differences, and still offers its old position to the next owner."""
+    """A replica stores a part of the differences, and still offers its old position to the next leader."""
     downgrade = HardState.downgrade
 
     def never_mixed(self: Any, partitions: Any, condition: int) -> None:
@@ -263,7 +267,7 @@ def half_a_copy_is_sound() -> Iterator[None]:
 
 @mutant("A1", claims=("test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy",))
 def a_salvage_prefers_an_old_sound_copy() -> Iterator[None]:
-    """A partition goes on from a replica that is behind, although a mixed copy has all confirmed writes."""
+    """A partition resumes from a lagging replica, although a mixed copy has all confirmed writes."""
 
     def by_condition(copies: Any, me: Any) -> Any:
         return max(copies, key=lambda node: (copies[node].condition, copies[node].position, node == me))
@@ -274,7 +278,7 @@ def a_salvage_prefers_an_old_sound_copy() -> Iterator[None]:
 
 @mutant("A1", claims=("test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end",))
 def a_sync_leaves_no_mark() -> Iterator[None]:
-    """Rot in a confirmed write looks like a torn end of the log, so the replica votes without the write."""
+    """Corruption of a confirmed write looks like a torn log tail, so the replica votes without the write."""
     with replaced(SegmentWriter, "write_mark", lambda self: None):
         yield
 
@@ -285,13 +289,17 @@ _ENDINGS = ("test_requests_without_a_majority_fail_soon_and_truthfully_when_thei
 
 @mutant("A4", claims=_CATCHING_UP)
 def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
-    """The source's page ends before the receiver's. The source takes all further records for deleted."""
+    """The source's page ends before the receiver's. The source treats all further records as deleted."""
     differences = state_transfer.differences
 
     def hasty(hard_state: Any, ranges: Any, **named: Any) -> Any:
         *whole, last = differences(hard_state, ranges, **named)
-        prints = ranges[len(whole)].hashes
-        behind = [one for at in range(0, len(prints), 32) if (one := prints[at : at + 16]) > last.reached]
+        fingerprints = ranges[len(whole)].hashes
+        behind = [
+            digest
+            for at in range(0, len(fingerprints), 32)
+            if (digest := fingerprints[at : at + 16]) > last.reached
+        ]
         return [*whole, last._replace(removed=last.removed + behind)]
 
     with replaced(term, "differences", hasty), replaced(bucket, "differences", hasty):
@@ -305,7 +313,9 @@ def a_short_page_of_the_receiver_stands_for_the_partition() -> Iterator[None]:
 
     def to_the_end(self: Any) -> Any:
         bits = self._hard_state.partition_bits
-        self._asked = [one._replace(last=digest_range(one.partition, bits)[1]) for one in next_request(self)]
+        self._asked = [
+            asked._replace(last=digest_range(asked.partition, bits)[1]) for asked in next_request(self)
+        ]
         return self._asked
 
     with replaced(CopyReceiver, "next_request", to_the_end):
@@ -314,7 +324,8 @@ def a_short_page_of_the_receiver_stands_for_the_partition() -> Iterator[None]:
 
 @mutant("A1", claims=_ENDINGS)
 def a_term_that_retires_confirms_its_requests() -> Iterator[None]:
-    """An owner waits in vain for its last round. Requests with a longer time limit then succeed."""
+    """A leader that steps down waits in vain for its last round. Requests with a longer timeout then
+    succeed."""
     close = Term.close
 
     def trusting(self: Any, reason: str, *, is_clean: bool = False) -> None:
@@ -326,7 +337,8 @@ def a_term_that_retires_confirms_its_requests() -> Iterator[None]:
 
 @mutant("A3", claims=_ENDINGS)
 def a_divided_term_forgets_its_requests() -> Iterator[None]:
-    """The parts of a term get none of the requests that wait for a majority. So no answer ever comes."""
+    """When a term is divided, no part gets the requests that wait for a majority, so they are never
+    answered."""
     with replaced(term, "_confirm_in_all", lambda terms, waiter, error: None):
         yield
 

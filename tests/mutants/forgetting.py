@@ -1,4 +1,4 @@
-"""Bugs of expiry, flushes and collection: values that stay, go or come back at the wrong time."""
+"""Bugs of expiry, flushes and tombstone purging: values that stay, vanish or reappear at the wrong time."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
             if links[index] >= 0:
                 times[index] = times[links[index]]
             elif stored.status[index] == STORED:
-                places = memoryview(stored.offsets).cast("q")
-                one = bytes(stored.data[places[index] : places[index + 1]])
-                value = versions.newest(one, batch.spans[-1].bucket.flushed_at, now_ms)
+                offsets = memoryview(stored.offsets).cast("q")
+                encoded = bytes(stored.data[offsets[index] : offsets[index + 1]])
+                value = versions.newest(encoded, batch.spans[-1].bucket.flushed_at, now_ms)
                 if value is not None and value.expires_at_ms > now_ms:
                     times[index] = value.expires_at_ms - now_ms
         del times, links
@@ -62,8 +62,8 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     claims=("test_a_flush_parts_what_came_before_from_what_comes_after",),
 )
 def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
-    """A node whose clock is ahead flushes a bucket. The other nodes hide all values up to the stamp of the
-    flush. Their own clocks are behind that stamp, so they hide new writes as well."""
+    """A node whose clock is ahead flushes a bucket. The other nodes hide all values up to the flush
+    timestamp. Their own clocks are behind that timestamp, so they hide new writes as well."""
 
     def unaware(batch: columns.Batch, *arguments: Any) -> int:
         flushed_at = bytes(batch.flushed_at)
@@ -97,15 +97,15 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
     claims=("test_a_delete_is_remembered_until_the_last_node_has_heard_of_it",),
 )
 def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
-    """The horizon moves on as soon as all nodes are up. A node that was away for long has not heard of some
-    deletes yet. The others forget these deletes, and the node brings the values back."""
-    look = Horizon.advance
+    """The horizon advances as soon as all nodes are up. A node that was down for long has not received some
+    deletes yet. The others purge these tombstones, and the node resurrects the values."""
+    advance = Horizon.advance
 
     def hasty(
         self: Horizon, up: Any, now_ms: int, rounds: int = 0, *, has_waiting_hints: bool = False
     ) -> int:
         self._catch_up_ms = 0
-        return look(self, up, now_ms, rounds)
+        return advance(self, up, now_ms, rounds)
 
     with replaced(Horizon, "advance", hasty), replaced(RebalancingService, "is_over", lambda self: True):
         yield
@@ -151,29 +151,29 @@ async def _done(*arguments: Any) -> str:
 
 @mutant("T1", claims=("test_no_delete_is_forgotten_before_a_comparison_on_request",))
 def a_proof_waits_for_no_exchange() -> Iterator[None]:
-    """A proof takes empty hints for equal replicas. A replica that got neither the delete nor a hint keeps
-    the value."""
+    """A proof assumes that replicas are equal if no hints are pending. A replica that got neither the delete
+    nor a hint keeps the value."""
     with replaced(AntiEntropy, "hops", 0):
         yield
 
 
 @mutant("T1", claims=("test_a_late_hint_brings_no_deleted_value_back",))
 def a_proof_waits_for_no_hints() -> Iterator[None]:
-    """A fallback delivers the old value after all replicas have forgotten its delete."""
+    """A fallback delivers the old value after all replicas have purged its tombstone."""
     with replaced(ProofParticipant, "_drain", _done):
         yield
 
 
 @mutant("T1", claims=("test_a_power_cut_after_a_proof_brings_no_deleted_value_back",))
 def a_proof_waits_for_no_sync() -> Iterator[None]:
-    """A power cut takes the delete from one replica after the others have forgotten it."""
+    """One replica loses the tombstone in a power cut after the others have purged it."""
     with replaced(node.Node, "sync_all", _done):
         yield
 
 
 @mutant("T1", claims=("test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted",))
 def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
-    """A node starts on a copy from before a forgotten delete, and exchange spreads the value."""
+    """A node starts on a disk copy that predates a purged delete, and anti-entropy spreads the value."""
     with replaced(Membership, "_refuse_old_copy", lambda *arguments: None):
         yield
 
@@ -186,7 +186,7 @@ def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
     ),
 )
 def old_records_are_taken_for_lost_ones() -> Iterator[None]:
-    """A backup or a damaged log has a value whose delete is forgotten, and the cluster takes it back."""
+    """A backup or a damaged log has a value whose tombstone was purged, and the cluster accepts it again."""
 
     async def none_is_outdated(*arguments: Any, **options: Any) -> Any:
         return lambda item: False

@@ -1,4 +1,4 @@
-"""Looks for the claims and the seed that catch a mutant, and shows that the shipped code passes the seed."""
+"""Looks for the claims and the seed that catch a mutant, and checks that the shipped code passes the seed."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tests.mutants.catalogue import by_name
 from tests.mutants.mutant import Mutant
 
 SEEDS_MAX = 5000
-"""A mutant that lives longer than so many seeds has survived."""
+"""A mutant that is not caught within this many seeds has survived."""
 
 
 @dataclass(frozen=True, slots=True)
 class FalseAlarm:
-    """A seed that fails without the mutant, too: it has caught nothing."""
+    """A seed that also fails without the mutant, and so does not count as a catch."""
 
     profile: str
     seed: int
@@ -33,11 +33,11 @@ class Hunt:
     Attributes:
         name: Name of the mutant.
         seeds: Number of seeds that were run, the catching one included. The mutant's profiles take turns.
-        cpu_s: Seconds of processor time.
+        cpu_s: Seconds of CPU time.
         claims: The claims about one small cluster that the mutant breaks.
         profile: Profile of the run that caught the mutant; ``""`` if none did.
         seed: Seed of this run; -1 if none did.
-        violations: Violations in this run of the invariants that count.
+        violations: Violations in this run of the invariants in ``Mutant.caught_by``.
         others: Further invariants that this run broke.
         false_alarms: Seeds on the way that would have caught the mutant, but fail without it, too.
     """
@@ -58,20 +58,22 @@ class Hunt:
 
     @property
     def invariants(self) -> tuple[str, ...]:
-        """By which it was caught."""
+        """The invariants that caught the mutant."""
         return tuple(dict.fromkeys(violation.invariant for violation in self.violations))
 
 
 def hunt_by_name(name: str, seeds_max: int) -> Hunt:
-    """``hunt`` for another process, which cannot be given a mutant."""
+    """``hunt`` for a worker process, to which a ``Mutant`` cannot be passed."""
     return hunt(by_name(name), seeds_max)
 
 
 def hunt(
     mutant: Mutant, seeds_max: int = SEEDS_MAX, on_seed: Callable[[int], None] = lambda seeds: None
 ) -> Hunt:
-    """Put the mutant's claims to it. Then run seeds in order, its profiles in turn, until an invariant that
-    counts is broken, and is not when the same seed runs on the shipped code.
+    """Run the mutant's claims, then seeds in order, alternating between its profiles.
+
+    The hunt ends at the first seed that violates an invariant in ``caught_by`` and passes on the shipped
+    code.
 
     Args:
         on_seed: Called with the number of seeds so far.
@@ -104,7 +106,7 @@ def hunt(
 
 
 def run_mutated(mutant: Mutant, seed: int, profile: str) -> Result:
-    """One seed with the mutant planted. The disks that it begins on were made by the shipped code."""
+    """Run one seed with the mutant planted. Its initial disks are prepared by the shipped code."""
     plan = draw_plan(seed, profile)
     formed_disks(plan.shape)
     with mutant.planted():

@@ -22,18 +22,18 @@ from tests.mutants.mutant import mutant, replaced
 
 @mutant("Z26", caught_by=("M3",), profiles=("crashes",), fast=True)
 def older_records_are_believed() -> Iterator[None]:
-    """A stale ring. A node that was away tells the others what it knew of the members, and they believe it.
-    So an earlier state of a member comes back."""
+    """A stale ring. A node that was down gossips its outdated member records, and the others accept them. So
+    an earlier state of a member comes back."""
     begin, join = OwnRecord.__init__, NodeRecordTable._join
 
-    def know_oneself(self: OwnRecord, facts: Any, table: Any, *rest: Any) -> None:
-        table.me = facts.node
-        begin(self, facts, table, *rest)
+    def know_oneself(self: OwnRecord, node_info: Any, table: Any, *rest: Any) -> None:
+        table.me = node_info.node
+        begin(self, node_info, table, *rest)
 
     def take(self: Any, records: Iterable[Member]) -> bool:
-        told = list(records)
-        changed = join(self, told)
-        for record in told:
+        received = list(records)
+        changed = join(self, received)
+        for record in received:
             if record.node != getattr(self, "me", record.node) and self._records[record.node] != record:
                 self._records[record.node] = record
                 self._export = self._digest = b""
@@ -81,7 +81,8 @@ def a_founder_ignores_its_former_peers() -> Iterator[None]:
 
 @mutant("membership", claims=("test_a_founder_that_missed_its_cluster_reports_the_peers_that_dial_it",))
 def dials_of_another_cluster_go_unreported() -> Iterator[None]:
-    """A wiped node has founded a second cluster during a network partition, and its doctor is content."""
+    """A wiped node has founded a second cluster during a network partition, and its doctor reports
+    nothing."""
     with replaced(ForeignCallers, "note", lambda self, node: None):
         yield
 

@@ -1,4 +1,4 @@
-"""Bugs of layouts that change while clients work: data that moves, and who counts meanwhile."""
+"""Bugs of rebalancing under load: how data is copied, and which replicas count meanwhile."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from sadik.node.repair.hints.handoff import HintedHandoff
 from tests.mutants.mutant import mutant, overridden, replaced
 
 _LOST = ("Q1", "D2", "D6", "C1", "C2", "T1", "Q4")
-"""What is missing after a move may show as any of these."""
+"""Data that is lost in a rebalancing may violate any of these invariants."""
 
 
 @mutant(
@@ -38,16 +38,16 @@ def reads_ask_new_replicas_before_they_are_whole() -> Iterator[None]:
     """A commit makes the new nodes primaries at once, for reads as well. Earlier writes are still on their
     way to these nodes."""
 
-    def forget() -> None:
-        for kept in (view.orders_of, view._make_targets, view._have_same_replicas):
-            kept.cache_clear()
+    def clear_caches() -> None:
+        for cached in (view.orders_of, view._make_targets, view._have_same_replicas):
+            cached.cache_clear()
 
-    forget()
+    clear_caches()
     try:
         with replaced(Layout, "reading", property(lambda self: self)):
             yield
     finally:
-        forget()
+        clear_caches()
 
 
 @mutant(
@@ -57,8 +57,9 @@ def reads_ask_new_replicas_before_they_are_whole() -> Iterator[None]:
     claims=("test_each_read_shows_the_last_write_while_two_of_three_replicas_change",),
 )
 def writes_reach_one_of_two_layouts() -> Iterator[None]:
-    """riak_kv#1850, for all writes and not only for deletes. While data moves, writes go only to the replicas
-    that reads ask. So the new replicas miss each write that comes after its partition was copied."""
+    """riak_kv#1850, for all writes and not only for deletes. During rebalancing, writes go only to the
+    replicas that serve reads. So the new replicas miss each write that comes after its partition was
+    copied."""
     make = view._make_targets
 
     def one_layout(*arguments: Any) -> view.Targets:
@@ -71,7 +72,7 @@ def writes_reach_one_of_two_layouts() -> Iterator[None]:
 async def _believe(
     self: PartitionFetcher, n: int, share: Any, sources: Mapping[int, Sequence[NodeId]]
 ) -> None:
-    """What was copied counts as compared with all."""
+    """Mark every copied partition as compared with all of its sources."""
     for partition in share.copied & sources.keys():
         for node in sources[partition]:
             share.compared.setdefault(node, set()).add(partition)
@@ -97,10 +98,10 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
     """A new replica copies a partition while clients write. The copied values replace the newer ones."""
 
     def overwrite(self: Store, batch: columns.Batch) -> int:
-        # What is here is removed, and merged with nothing.
+        # Remove the local records first, so that the copy is merged with nothing.
         digests = [batch.digest(index) for index in range(batch.count)]
         held = zip(digests, self.sets(digests), strict=True)
-        before = array("Q", [versions.fingerprint(one, stored or b"") for one, stored in held])
+        before = array("Q", [versions.fingerprint(digest, stored or b"") for digest, stored in held])
         self.engine.remove_many(digests)
         for n in self.trees.replica_counts if self.trees is not None else ():
             self.trees.update(n, len(digests), b"".join(digests), before, bytes(8 * len(digests)))
@@ -132,8 +133,8 @@ def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
     claims=("test_a_layout_takes_no_step_that_a_node_does_not_follow",),
 )
 def a_layout_is_settled_before_everybody_has_switched() -> Iterator[None]:
-    """The last step of a move does not wait for nodes that still read from the old replicas. Writes no longer
-    go there."""
+    """The last step of a rebalancing does not wait for nodes that still read from the old replicas. Writes no
+    longer go there."""
     waits_for = moves.waits_for
 
     def hasty(layout: Layout, *arguments: Any) -> str:
@@ -148,8 +149,8 @@ def a_layout_is_settled_before_everybody_has_switched() -> Iterator[None]:
     claims=("test_a_layout_takes_no_step_that_a_node_does_not_follow",),
 )
 def a_step_of_a_move_waits_for_nobody() -> Iterator[None]:
-    """Each step of a move is taken as soon as the new replicas are complete, even if some nodes have not
-    heard of the step before."""
+    """Each step of a rebalancing is taken as soon as the new replicas are complete, even if some nodes have
+    not heard of the previous step."""
     with replaced(moves, "waits_for", lambda *arguments: ""):
         yield
 
@@ -160,8 +161,8 @@ def a_step_of_a_move_waits_for_nobody() -> Iterator[None]:
     claims=("test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back",),
 )
 def a_partition_goes_before_a_primary_has_confirmed_it() -> Iterator[None]:
-    """Cassandra's cleanup. After a move a node drops the partitions that it no longer holds. It does not ask
-    whether the new replicas have the data."""
+    """Cassandra's cleanup. After a rebalancing, a node drops the partitions that it no longer holds. It does
+    not ask whether the new replicas have the data."""
 
     async def believe(self: PartitionCleanup, page: Any, *arguments: Any) -> Any:
         return np.ones(page.taken, np.bool_)
@@ -175,15 +176,15 @@ def a_partition_goes_before_a_primary_has_confirmed_it() -> Iterator[None]:
     claims=("test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over",),
 )
 def an_actor_is_kept_after_giving_back() -> Iterator[None]:
-    """A node gives a partition away, gets it back, and writes there under its earlier actor. Its next write
+    """A node hands a partition off, gets it back, and writes there under its earlier actor. Its next write
     claims to have seen all writes of that actor."""
     clean_up = PartitionCleanup.clean_up
 
-    async def go_on(self: PartitionCleanup, *arguments: Any) -> set[int]:
+    async def keep_actor(self: PartitionCleanup, *arguments: Any) -> set[int]:
         self._actor_mark = self._layout_mark()
         return await clean_up(self, *arguments)
 
-    with replaced(PartitionCleanup, "clean_up", go_on):
+    with replaced(PartitionCleanup, "clean_up", keep_actor):
         yield
 
 
@@ -192,8 +193,8 @@ def an_actor_is_kept_after_giving_back() -> Iterator[None]:
     claims=("test_a_delete_is_remembered_until_the_last_old_replica_has_given_back",),
 )
 def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
-    """An old replica was cut off during a whole move, and still has its data. When it sends the data to the
-    new replicas, they have forgotten which values were deleted."""
+    """An old replica was cut off during a whole rebalancing, and still has its data. When it sends the data
+    to the new replicas, they have already purged the tombstones."""
     with replaced(moves.RebalancingService, "is_over", lambda self: True):
         yield
 
@@ -203,7 +204,7 @@ def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
     claims=("test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys",),
 )
 def hints_go_to_a_node_that_has_left() -> Iterator[None]:
-    """Scylla#20558. A hint is delivered to its owner, which is no replica any more. The present replicas
+    """Scylla#20558. A hint is delivered to its target, which is no longer a replica. The current replicas
     never get the write."""
     send = HintedHandoff._send
 

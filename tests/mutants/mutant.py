@@ -1,4 +1,4 @@
-"""What a mutant is: a historic bug, planted in the shipped code for as long as a context lasts."""
+"""``Mutant``: a known bug that a context manager plants in the shipped code, and helpers for planting."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ class Mutant:
     Attributes:
         rows: Numbers of historic bugs (``catalogue.ROWS``), or invariants if no such bug is known by name.
         name: The bug in a few words.
-        story: The bug in its history, and the change that stands for it here.
-        caught_by: The invariants that count. A violation of any of them tells that the mutant was found.
+        story: A description of the historic bug, and of the change that reproduces it here.
+        caught_by: The invariants whose violation counts as catching the mutant.
         profiles: Campaign profiles under which the mutant can do harm, tried in turn; empty if no seed
             reaches it.
         claims: Tests of ``tests/sim/test_one_cluster.py`` that fail with the mutant.
-        planted: Makes a context in which the shipped code has the bug.
+        planted: Returns a context manager within which the shipped code has the bug.
         fast: Whether the mutant is found within seconds. Every test run plants those.
     """
 
@@ -50,9 +50,9 @@ def mutant(
     claims: tuple[str, ...] = (),
     fast: bool = False,
 ) -> Callable[[Planting], Mutant]:
-    """Make a mutant of a generator that plants it, yields once, and takes it out again.
+    """Turn a generator that plants a bug, yields once and removes the bug into a ``Mutant``.
 
-    The function's name and docstring are the mutant's.
+    The function's name and docstring become the mutant's.
     """
     assert set(profiles) <= set(PROFILES), f"there are no profiles {profiles}"
     assert bool(profiles) == bool(caught_by), "a seed is caught by an invariant"
@@ -75,8 +75,9 @@ def mutant(
 
 @contextmanager
 def replaced(owner: Any, name: str, new: Any) -> Iterator[None]:
-    """``owner.name`` is ``new`` for a while. The name must be there, so a mutant cannot outlive what it
-    changes.
+    """Temporarily set ``owner.name`` to ``new``.
+
+    The attribute must exist, so that a mutant fails once the code that it patches is gone.
     """
     is_own = name in owner.__dict__
     before = owner.__dict__[name] if is_own else getattr(owner, name)
@@ -91,7 +92,7 @@ def replaced(owner: Any, name: str, new: Any) -> Iterator[None]:
 
 
 def overridden(maker: Any, name: str, **methods: Any) -> AbstractContextManager[None]:
-    """The module ``maker`` makes objects of a subclass with other methods for a while.
+    """Temporarily replace the class ``name`` in the module ``maker`` with a subclass that overrides methods.
 
     This is for compiled classes, whose methods cannot be replaced.
     """
@@ -101,24 +102,24 @@ def overridden(maker: Any, name: str, **methods: Any) -> AbstractContextManager[
 
 
 def _row_with(row: Command, **fields: Any) -> Command:
-    """A copy of a row with some other fields."""
-    made = Command.__new__(Command)
+    """Return a copy of a command table row with some fields replaced."""
+    changed = Command.__new__(Command)
     for name in dir(row):
         if not name.startswith("_") and not isroutine(getattr(Command, name, None)):
             # Properties cannot be set.
             with suppress(AttributeError):
-                setattr(made, name, fields.get(name, getattr(row, name)))
-    return made
+                setattr(changed, name, fields.get(name, getattr(row, name)))
+    return changed
 
 
 def changed_rows(names: str, **fields: Any) -> AbstractContextManager[None]:
-    """Some commands have other fields in the table of the servers that start meanwhile."""
+    """Change fields of some commands in the command table, for the servers that start within the context."""
     rows = {name: _row_with(table.COMMANDS[name], **fields) for name in names.encode().split()}
     return replaced(table, "COMMANDS", {**table.COMMANDS, **rows})
 
 
 def wrapped_handlers(names: str, wrapper: Callable[..., Any]) -> AbstractContextManager[None]:
-    """Like ``changed_rows``: ``wrapper(handler, call)`` runs in the place of each command's handler."""
+    """Like ``changed_rows``: ``wrapper(handler, call)`` runs instead of each command's handler."""
     rows = [table.COMMANDS[name] for name in names.encode().split()]
     changed = {row.word: _row_with(row, handler=partial(wrapper, row.handler)) for row in rows}
     return replaced(table, "COMMANDS", {**table.COMMANDS, **changed})

@@ -1,4 +1,4 @@
-"""A small change that a hand might make by mistake, and all those that can be made in a file.
+"""Mutations: small changes that resemble programming mistakes, and how to list them for a file.
 
 A mutation is ``<`` in place of ``<=``, ``and`` in place of ``or``, ``if`` in place of ``while``, a negated
 condition, a union in place of an intersection, or a dropped call.
@@ -29,15 +29,15 @@ OPERATORS = {
     ast.BitAnd: ("&", "|"),
 }
 SILENT = ("log", "_logger", "instruments", "_instruments", "sleep")
-"""Calls on these names tell people something, or let others go first, and change nothing."""
+"""Calls on these names only log, update metrics or yield to other tasks, so they are not mutated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """A stretch of a file, by its places in the text, and what stands there instead.
+    """A range of a file's text, and its replacement.
 
     Attributes:
-        node: The expression that has another value then, or none.
+        node: The expression whose value the mutation changes or drops.
     """
 
     path: Path
@@ -54,8 +54,8 @@ class Mutation:
 def are_apart(mutations: Sequence[Mutation]) -> bool:
     """Whether no two mutations change the same text."""
     return all(
-        one.path != other.path or one.end <= other.start or other.end <= one.start
-        for one, other in combinations(mutations, 2)
+        mutation.path != other.path or mutation.end <= other.start or other.end <= mutation.start
+        for mutation, other in combinations(mutations, 2)
     )
 
 
@@ -73,29 +73,29 @@ def groups_apart(mutations: Mapping[int, Mutation]) -> list[list[int]]:
 
 
 def planted_together(mutations: Sequence[Mutation], source: str) -> str:
-    """A file with several of its mutations, which are apart."""
+    """Return the source with several non-overlapping mutations applied."""
     for mutation in sorted(mutations, key=lambda mutation: mutation.start, reverse=True):
         source = mutation.planted(source)
     return source
 
 
 def mutations_of(path: Path, source: str, tree: ast.Module) -> Iterator[Mutation]:
-    """All mutations that can be made in the functions of a file, but for messages, logs and types."""
+    """Yield all mutations of the functions in a file, except in messages, logging and annotations."""
     starts = [0]
     for line in source.splitlines(keepends=True):
         starts.append(starts[-1] + len(line))
     data = [line.encode() for line in source.splitlines()]
 
-    def place(line: int, column: int) -> int:
+    def offset(line: int, column: int) -> int:
         return starts[line - 1] + len(data[line - 1][:column].decode())
 
     def start(node: ast.expr | ast.stmt) -> int:
-        return place(node.lineno, node.col_offset)
+        return offset(node.lineno, node.col_offset)
 
     def end(node: ast.expr | ast.stmt) -> int:
         assert node.end_lineno is not None
         assert node.end_col_offset is not None
-        return place(node.end_lineno, node.end_col_offset)
+        return offset(node.end_lineno, node.end_col_offset)
 
     def between(node: ast.expr, left: ast.expr, right: ast.expr, operator: ast.AST) -> Iterator[Mutation]:
         before, after = OPERATORS[type(operator)]
@@ -132,7 +132,7 @@ def mutations_of(path: Path, source: str, tree: ast.Module) -> Iterator[Mutation
 
 
 def _in_functions(tree: ast.AST, *, is_inside: bool = False) -> Iterator[ast.AST]:
-    """The nodes of functions' bodies; what stands outside runs once, when the module is imported."""
+    """Yield the AST nodes of function bodies. Code outside them runs only once, on import."""
     for name, value in ast.iter_fields(tree):
         if name in ("annotation", "returns"):
             continue
@@ -151,5 +151,5 @@ def _has_jump(node: ast.AST) -> bool:
 
 
 def _is_silent(function: ast.expr) -> bool:
-    names = {getattr(one, "id", getattr(one, "attr", None)) for one in ast.walk(function)}
+    names = {getattr(node, "id", getattr(node, "attr", None)) for node in ast.walk(function)}
     return not names.isdisjoint(SILENT)

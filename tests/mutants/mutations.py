@@ -1,9 +1,8 @@
 """``python -m tests.mutants.mutations FILE...`` reports the mutations that no test notices.
 
-Mutations are drawn at random from the named files, and planted in memory: no file changes. Each is looked for
-in turn by the tests whose names lead to its file, those of its protocols or else of its folder, and seeds of
-the simulator. A mutation that lives is a missing test, dead code, or a change without an effect.
-
+Mutations are drawn at random from the named files, and planted in memory: no file changes. Each one faces, in
+this order, the test file named after its module, the tests of its protocols or else of its folder, and seeds
+of the simulator. A mutation that survives is a missing test, dead code, or a change without an effect.
 ``--protocol`` adds the files that ``protocols.py`` lists, and ``--since`` the lines changed since a commit.
 """
 
@@ -37,12 +36,15 @@ _UNAFFECTED = ("tests/system/", "tests/mutants/", "tests/test_")
 
 
 def nearest(path: Path) -> tuple[list[str], list[str]]:
-    """The tests whose names lead to a module, and the other ones of their folder and those above it."""
+    """Return the test file named after a module, and the other test files in its folder and the parent
+    folders."""
     folder = Path("tests", *path.relative_to("sadik").parts[:-1])
     first = folder / f"test_{path.stem.strip('_')}.py"
     folders = [folder, *folder.parents[: len(folder.parts) - 2]]
-    others = [path.relative_to(ROOT) for some in folders for path in sorted((ROOT / some).glob("test_*.py"))]
-    return [str(first)] if first in others else [], [str(one) for one in others if one != first]
+    others = [
+        path.relative_to(ROOT) for parent in folders for path in sorted((ROOT / parent).glob("test_*.py"))
+    ]
+    return [str(first)] if first in others else [], [str(test) for test in others if test != first]
 
 
 class Target(NamedTuple):
@@ -106,7 +108,8 @@ def changed_lines(commit: str, root: Path = ROOT) -> dict[Path, set[int]]:
 
 
 def changed_targets(changed: Mapping[Path, set[int]]) -> Iterator[Target]:
-    """The changed lines of the package. The changed tests look for their mutations too, the nearest first."""
+    """Yield targets for the changed lines of the package. They also face the changed tests, the nearest
+    first."""
     tests = [str(path) for path in changed if path.name.startswith("test_")]
     tests = [test for test in tests if not test.startswith(_UNAFFECTED)]
     for path, lines in changed.items():
@@ -123,7 +126,7 @@ def matching(folder: str, patterns: str) -> list[str]:
 
 
 class Hunt:
-    """Mutations, and what has noticed each: a plugin of one run of pytest, which collects the tests."""
+    """A pytest plugin that runs the collected tests against the mutations, and reports what notices each."""
 
     def __init__(
         self,
@@ -155,7 +158,7 @@ class Hunt:
 
     @property
     def tests(self) -> list[str]:
-        """The files that look for the mutations."""
+        """The test files to run against the surviving mutations."""
         stages = (files for mutation in self.alive.values() for files in self._stages[mutation].values())
         return sorted({file for files in stages for file in files})
 
@@ -273,9 +276,9 @@ def mutations(
     numbers: tuple[int, ...],
     tests: tuple[Path, ...],
 ) -> None:
-    """Change conditions of FILES one at a time, and tell what nobody notices."""
+    """Change conditions of FILES one at a time, and report the changes that no test notices."""
     sources, skipped, chosen = (
-        [one.resolve().relative_to(ROOT) for one in some] for some in (files, excluded, tests)
+        [path.resolve().relative_to(ROOT) for path in paths] for paths in (files, excluded, tests)
     )
     targets = [*map(file_target, sources)]
     for name in PROTOCOLS if "all" in protocols else protocols:
@@ -290,11 +293,11 @@ def mutations(
     hunt = Hunt(targets, count, draw, seeds, lines, numbers)
     if not hunt.alive:
         raise click.UsageError("no mutation is selected: name a file, a --protocol or --since")
-    is_compiled = any((ROOT / one.path).with_suffix(".pxd").exists() for one in hunt.alive.values())
+    is_compiled = any((ROOT / mutation.path).with_suffix(".pxd").exists() for mutation in hunt.alive.values())
     if is_compiled and os.environ.get("SADIK_KERNELS", "native") == "native":
         # A mutation is planted in the source, so the source must run.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"SADIK_KERNELS": "mixed"})
-    # Each look is told of here, and not by pytest.
+    # The hunt reports each result itself, so pytest's output is suppressed.
     quiet = ["-q", "-s", "--tb=no", "--continue-on-collection-errors", "-p", "no:cacheprovider"]
     pytest.main([*quiet, "--assert=plain", "-m", "not torture", *hunt.tests], plugins=[hunt])
     click.echo(f"{hunt.count - len(hunt.alive)} of {hunt.count} noticed")

@@ -1,6 +1,6 @@
-"""Looks for mutations with tests and seeds, each in a fork of one process that has imported everything.
+"""Runs tests and seeds against mutations, each in a fork of one process that has imported everything.
 
-A fork starts at once, and a mutation that hangs or eats memory ends with it. Few tests fail, so each test or
+A fork starts at once, and contains a mutation that hangs or exhausts memory. Few tests fail, so each test or
 seed runs with all surviving mutations at once. A test that fails runs again on the unchanged code, with
 probes that report the mutations that it reaches. Bisection then finds those that make it fail alone.
 """
@@ -36,11 +36,11 @@ T = TypeVar("T")
 
 MEMORY_MAX = 4 << 30
 SLOWER_MAX = 5
-"""A test that takes so many times as long as without the mutation, plus a second, has noticed it."""
+"""A test that is slower by this factor, plus a second, has noticed the mutation."""
 CASES_S_MAX = 1.5
 """The remaining cases of a parametrized test are skipped once it has used this much CPU time."""
 WAIT_S = 300
-"""A fork that has said nothing for so long waits for ever: it has hardly used the processor."""
+"""A fork that sends nothing for this long is deadlocked: it uses too little CPU time to hit its limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,38 +60,38 @@ def function_of(item: pytest.Item) -> str:
 
 
 def end_after(cpu_s: float) -> None:
-    """This process ends when it has used so many more seconds of the processor."""
+    """Arm a timer that kills this process after ``cpu_s`` more seconds of CPU time."""
     signal.setitimer(signal.ITIMER_PROF, cpu_s)
 
 
 def forked(work: Callable[[], Iterator[T]]) -> list[T]:
     """Run a generator in a fork, and return the items that it yields before it ends or dies."""
-    here, there = Pipe(duplex=False)
-    # A collection in the fork would copy every page of this process.
+    receiver, sender = Pipe(duplex=False)
+    # A garbage collection in the fork would copy every page of this process.
     gc.freeze()
     child = os.fork()
     if not child:
         os.setpgid(0, 0)
-        silence = os.open(os.devnull, os.O_RDWR)
+        devnull = os.open(os.devnull, os.O_RDWR)
         for stream in (0, 1, 2):
-            os.dup2(silence, stream)
+            os.dup2(devnull, stream)
         # Simulated disks map much memory that they never touch, and this limit does not count it.
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_MAX, MEMORY_MAX))
         try:
             for result in work():
-                there.send(result)
+                sender.send(result)
         finally:
             os._exit(0)
-    there.close()
+    sender.close()
     results: list[T] = []
     try:
         with suppress(EOFError):
-            while here.poll(WAIT_S):
-                results.append(here.recv())
+            while receiver.poll(WAIT_S):
+                results.append(receiver.recv())
         return results
     finally:
-        here.close()
-        # With all processes that its tests have started.
+        receiver.close()
+        # Kill the child together with all processes that its tests have started.
         with suppress(ProcessLookupError):
             os.killpg(child, signal.SIGKILL)
         with suppress(ProcessLookupError):
@@ -149,7 +149,7 @@ class Looker:
         for number in numbers:
             name, seed = names[number % len(names)], number // len(names)
             plan = draw_plan(seed, name)
-            # The disks that a run begins on are made by the shipped code.
+            # The initial disks of a run are prepared by the shipped code.
             formed_disks(plan.shape)
             runs.append((f"{name} {seed}", lambda plan=plan: not run_plan(plan).violations))
         return [self._measured(name, run, WAIT_S) for name, run in runs]
@@ -207,7 +207,7 @@ class Looker:
         function: Any = getattr(item, "function", None)
         own = getattr(function, "_hypothesis_internal_use_settings", None)
         if own is not None:
-            # The same examples each time; and nobody needs the smallest one that fails.
+            # Draw the same examples each time, and skip shrinking.
             function._hypothesis_internal_use_settings = settings(
                 own, derandomize=True, database=None, phases=(Phase.explicit, Phase.generate)
             )

@@ -1,4 +1,4 @@
-"""Changes functions of loaded modules where they are, whoever has imported them."""
+"""Patches the functions of loaded modules in place, so that every importer sees the change."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ class Loaded:
         module = importlib.import_module(".".join(path.with_suffix("").parts))
         self._file = str(module.__file__)
         self._functions: defaultdict[Key, list[FunctionType]] = defaultdict(list)
-        for one in gc.get_referrers(vars(module)):
-            if type(one) is FunctionType and one.__code__.co_filename == self._file:
-                self._functions[_key(one.__code__)].append(one)
+        for referrer in gc.get_referrers(vars(module)):
+            if type(referrer) is FunctionType and referrer.__code__.co_filename == self._file:
+                self._functions[_key(referrer.__code__)].append(referrer)
 
     def compiled(self, source: str | ast.Module) -> CodeType:
         return compile(source, self._file, "exec", dont_inherit=True)
 
     def become(self, module: CodeType) -> None:
-        """Run this code from now on. Each function is still on the line where it was."""
+        """Swap in the code objects of ``module``. Each function must still begin on its original line."""
         for code in _codes(module):
             for function in self._functions.get(_key(code), ()):
                 function.__code__ = code
@@ -61,7 +61,7 @@ class _Probes(ast.NodeTransformer):
 
     def visit(self, node: ast.AST) -> Any:
         numbers, order = self._numbers.get(node, ()), self._orders.get(node)
-        place = node
+        original = node
         self.generic_visit(node)
         if order is not None:
             assert isinstance(node, ast.Compare)
@@ -70,7 +70,7 @@ class _Probes(ast.NodeTransformer):
         for number in numbers:
             assert isinstance(node, ast.expr)
             node = ast.BoolOp(ast.Or(), [_call(_REACHED, ast.Constant(number)), node])
-        return ast.copy_location(node, place)
+        return ast.copy_location(node, original)
 
 
 def _call(name: str, *arguments: ast.expr) -> ast.expr:
@@ -78,10 +78,10 @@ def _call(name: str, *arguments: ast.expr) -> ast.expr:
 
 
 def probed(tree: ast.Module, mutations: Mapping[int, Mutation]) -> ast.Module:
-    """The same code, which tells ``listen`` the number of each expression that would have another value.
+    """Add probes that report each mutation that would change a value to the callback of ``listen``.
 
-    An expression with a mutation differs whenever it is computed. Only ``<`` and its like differ from ``<=``
-    for equal operands alone.
+    A mutated expression counts as different whenever it is evaluated. The exception is an ordering such as
+    ``<``, which differs from ``<=`` only for equal operands.
     """
     numbers: defaultdict[ast.AST, list[int]] = defaultdict(list)
     orders: dict[ast.AST, int] = {}
@@ -98,7 +98,7 @@ def probed(tree: ast.Module, mutations: Mapping[int, Mutation]) -> ast.Module:
 
 
 def listen(reached: Callable[[int], None]) -> None:
-    """Hear of each number that probed code comes to."""
+    """Call ``reached`` with the number of each mutation that probed code reaches."""
 
     def ordered(number: int, sign: str, left: Any, right: Any) -> Any:
         equal = left == right

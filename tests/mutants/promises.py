@@ -1,6 +1,6 @@
-"""Answers and files that promise more than there is.
+"""Bugs in which replies or files promise more than is true.
 
-No history names these bugs: each once passed the checkers unseen.
+These are not historic bugs of other stores. Each of them once went unnoticed by the checkers.
 """
 
 from __future__ import annotations
@@ -58,21 +58,21 @@ def the_interval_never_comes() -> Iterator[None]:
 
 @mutant("D2", caught_by=("D2", "Q1"), profiles=("fallbacks",))
 def a_set_claims_to_have_seen_everything() -> Iterator[None]:
-    """A SET puts its stamp into every entry of its clock, not only into that of its coordinator. So it
+    """A SET puts its timestamp into every entry of its vector clock, not only into its coordinator's. So it
     replaces concurrent writes that it has not seen, and the last writer wins."""
 
     def raised(batch: columns.Batch, *arguments: Any) -> int:
         last = replica.apply(batch, *arguments)
         offsets = memoryview(batch.set_offsets).cast("q")
         for index in range(batch.count):
-            if one := batch.set(index):
-                entries, values = versions.decode(one)
+            if encoded := batch.set(index):
+                entries, values = versions.decode(encoded)
                 newest = max(value.stamp for value in values)
-                one = versions.encode(
+                encoded = versions.encode(
                     [(actor, max(timestamp, newest)) for actor, timestamp in entries], values
                 )
-                batch.sets[offsets[index] : offsets[index + 1]] = one
-                after = versions.fingerprint(batch.digest(index), one)
+                batch.sets[offsets[index] : offsets[index + 1]] = encoded
+                after = versions.fingerprint(batch.digest(index), encoded)
                 batch.after[8 * index : 8 * index + 8] = after.to_bytes(8, sys.byteorder)
         return last
 
@@ -87,7 +87,7 @@ def hints_are_acknowledged_before_the_sync() -> Iterator[None]:
 
     def careless(self: FallbackCoordinator, store: Any, hints: Any, sync: SyncService, *rest: Any) -> None:
         begin(self, store, hints, sync, *rest)
-        # Of all who wait for hints: there is one such service in a node.
+        # This affects everything that waits for hints, because a node has only one such service.
         sync.pending = lambda ticket: False  # type: ignore[method-assign]
 
     with replaced(FallbackCoordinator, "__init__", careless):
@@ -96,8 +96,8 @@ def hints_are_acknowledged_before_the_sync() -> Iterator[None]:
 
 @mutant("H1", caught_by=("H1",), profiles=("fallbacks",))
 def a_hint_goes_before_its_owner_has_synced() -> Iterator[None]:
-    """With `--sync interval` the owner of a hint answers from memory. The fallback then removes the hint
-    from its disk. A power cut at the owner takes a write that was acknowledged long ago."""
+    """With `--sync interval` the target of a hint answers from memory. The fallback then removes the hint
+    from its disk. A power cut at the target loses a write that was acknowledged long ago."""
     with replaced(SyncService, "at_risk", SyncService.pending):
         yield
 
@@ -186,11 +186,11 @@ def deletes_are_forgotten_while_a_node_is_away() -> Iterator[None]:
     """A delete is forgotten after some hours, as by Cassandra's gc_grace_seconds. A node that was away for
     longer still has the value, and brings it back to all."""
 
-    def look(self: Horizon, up: object, now_ms: int, *more: object, **named: object) -> int:
+    def advance(self: Horizon, up: object, now_ms: int, *more: object, **named: object) -> int:
         self.timestamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.timestamp
 
-    with replaced(Horizon, "advance", look):
+    with replaced(Horizon, "advance", advance):
         yield
 
 

@@ -26,7 +26,7 @@ def an_expired_key_is_a_stale_read() -> Iterator[None]:
 
 @contextmanager
 def a_key_with_a_ttl_is_never_stale() -> Iterator[None]:
-    """A session takes any missing version of a key with a TTL for an expired one."""
+    """A session treats any missing version of a key with a TTL as expired."""
 
     def compare(reply, seen, default_ttl_ms):
         return 0 if seen.has_ttl else contexts.stale_until_ms(reply, seen, default_ttl_ms)
@@ -37,14 +37,14 @@ def a_key_with_a_ttl_is_never_stale() -> Iterator[None]:
 
 @contextmanager
 def a_context_has_no_cutoff() -> Iterator[None]:
-    """A context does not tell that versions may have been purged."""
+    """A context has no cutoff, which would indicate that versions may have been purged."""
     with overridden(node, "Purges", key_cutoff=lambda *_: 0):
         yield
 
 
 @contextmanager
 def an_unanswered_write_is_sent_again() -> Iterator[None]:
-    """The client retries a write whose connection has ended."""
+    """The client retries a write whose connection was lost."""
     should_retry = Cluster._should_retry
 
     def retries(self, operation):

@@ -11,8 +11,8 @@ from tests.mutants.mutant import changed_rows, mutant, replaced
 
 @mutant("E6", caught_by=("E6", "E8"), profiles=("queues",))
 def positions_are_counted() -> Iterator[None]:
-    """A push takes the number behind that of its neighbour. The two sides of a split take the same numbers,
-    and of two jobs at one position only one is left."""
+    """A push takes the position that follows its neighbour's. Both sides of a network partition take the same
+    positions, and only one of two jobs at a position survives."""
 
     def counted(end: bytes, count: int, actor: int, timestamp: int, left: bool) -> list[bytes]:
         return list_positions.pushed(end, count, 0, 1, left)
@@ -23,12 +23,12 @@ def positions_are_counted() -> Iterator[None]:
 
 @mutant("E8", caught_by=("E8",), profiles=("queues",))
 def positions_have_no_time() -> Iterator[None]:
-    """A push takes the number behind that of its neighbour, and a mark of its own. After a split the jobs of
-    both sides stand in turns, whenever they were pushed."""
+    """A push takes the position that follows its neighbour's, plus a unique suffix. After a network partition
+    the jobs of both sides alternate, regardless of when they were pushed."""
 
     def marked(end: bytes, count: int, actor: int, timestamp: int, left: bool) -> list[bytes]:
         mark = list_positions.mark_of(actor, timestamp).to_bytes(4)
-        return [one[:-4] + mark for one in list_positions.pushed(end, count, 0, 1, left)]
+        return [position[:-4] + mark for position in list_positions.pushed(end, count, 0, 1, left)]
 
     with replaced(ordered, "pushed", marked):
         yield

@@ -22,7 +22,7 @@ from sadik.storage.engine import PackedScan
 from sadik.storage.full_scan import LogScan
 from tests.mutants.mutant import mutant, replaced
 
-_MOVES = "test_each_bucket_is_whole_where_it_belongs_after_a_move"
+_REBALANCING = "test_each_bucket_is_whole_where_it_belongs_after_a_move"
 _BACKUPS = "test_a_restored_cluster_reads_as_the_one_that_was_backed_up"
 _USERS = "test_each_credential_opens_what_its_user_may_do_now"
 _SITES = "test_twins_count_sites_alike_beside_stand_ins"
@@ -30,8 +30,8 @@ _SITES = "test_twins_count_sites_alike_beside_stand_ins"
 
 @mutant("E2", caught_by=("E1", "E2", "C1"), profiles=("ages",))
 def a_removed_element_is_forgotten_at_once() -> Iterator[None]:
-    """A node collects the tombstone of an element without a look at the horizon. A replica that has missed
-    the remove brings the element back."""
+    """A node purges the tombstone of an element without checking the horizon. A replica that has missed the
+    removal resurrects the element."""
     reduce = pruning.prune_element
 
     def early(*arguments: Any, **named: Any) -> bytes:
@@ -43,34 +43,35 @@ def a_removed_element_is_forgotten_at_once() -> Iterator[None]:
 
 @mutant("E2", caught_by=("E1", "E2"), profiles=("ages",))
 def an_old_collection_is_taken_for_empty() -> Iterator[None]:
-    """Nobody has written the key of a collection since the horizon. A node removes the key, although the
+    """The key of a collection has not been written since the horizon. A node removes the key, although the
     collection has elements."""
     with replaced(Store, "may_have_elements", lambda self, bucket, name: False):
         yield
 
 
-@mutant("D2", claims=(_MOVES,))
+@mutant("D2", claims=(_REBALANCING,))
 def a_move_knows_the_buckets_of_its_first_look() -> Iterator[None]:
-    """A node finds the buckets with another N once, and keeps the list. Later it gives back the keys of a new
+    """A node lists the buckets with another N once, and caches the list. Later it hands off the keys of a new
     bucket by the wrong N, although it is their replica."""
-    than = SkippedSpaces.for_copies
+    for_copies = SkippedSpaces.for_copies
 
     def once(self: SkippedSpaces, n: Copies) -> list[int]:
         self._revision = self.buckets.revision
-        return than(self, n)
+        return for_copies(self, n)
 
     with replaced(SkippedSpaces, "for_copies", once):
         yield
 
 
-@mutant("E2", claims=(_MOVES,))
+@mutant("E2", claims=(_REBALANCING,))
 def elements_move_by_the_n_of_any_bucket() -> Iterator[None]:
-    """A node gives back the buckets of one N. It leaves out the keys of other buckets, but not their
-    elements."""
-    than = SkippedSpaces.for_copies
+    """A node hands off the buckets of one N. It skips the keys of other buckets, but not their elements."""
+    for_copies = SkippedSpaces.for_copies
 
     def keys_alone(self: SkippedSpaces, n: Copies) -> list[int]:
-        return [space for space in than(self, n) if not space & ELEMENTS or space in self.buckets.retiring]
+        return [
+            space for space in for_copies(self, n) if not space & ELEMENTS or space in self.buckets.retiring
+        ]
 
     with replaced(SkippedSpaces, "for_copies", keys_alone):
         yield
@@ -107,11 +108,11 @@ def a_restore_believes_the_first_copy_of_a_key() -> Iterator[None]:
 @mutant("users", claims=(_USERS,))
 def an_old_token_stays_valid() -> Iterator[None]:
     """A user gets a new token. The nodes add it to their table of tokens, and keep the old one there."""
-    keep = UserRegistry._index_account
+    index_account = UserRegistry._index_account
 
     def add(self: UserRegistry, account: Account) -> None:
         before = dict(self._tokens)
-        keep(self, account)
+        index_account(self, account)
         self._tokens = before | self._tokens
 
     with replaced(UserRegistry, "_index_account", add):
@@ -120,7 +121,7 @@ def an_old_token_stays_valid() -> Iterator[None]:
 
 @mutant("users", claims=(_USERS,))
 def a_remembered_password_outlives_its_change() -> Iterator[None]:
-    """A node remembers a good password to spare the slow hash. It forgets the password only if it changes
+    """A node caches a verified password to avoid the slow hash. It invalidates the entry only if it changes
     the user itself, and not if gossip brings the change."""
     known, store = Logins._known, Logins.store
 
@@ -139,7 +140,7 @@ def a_remembered_password_outlives_its_change() -> Iterator[None]:
 
 @mutant("sites", claims=(_SITES,))
 def a_stand_in_answers_for_another_site() -> Iterator[None]:
-    """A node stands in for a replica in another site. The reference kernel counts its answer towards
+    """A node is the fallback for a replica in another site. The reference kernel counts its answer towards
     the quorum of that site."""
     with_site = quorum.Tally._with_site
 
@@ -154,7 +155,7 @@ def a_stand_in_answers_for_another_site() -> Iterator[None]:
 
 @mutant("sites", claims=(_SITES,))
 def a_stand_in_of_the_next_layout_counts_for_no_site() -> Iterator[None]:
-    """Data moves, and a node stands in for a new replica in its own site. The reference kernel does
+    """During rebalancing, a node is the fallback for a new replica in its own site. The reference kernel does
     not count its answer towards the quorum of that site."""
     with_site = quorum.Tally._with_site
 
@@ -169,7 +170,7 @@ def a_stand_in_of_the_next_layout_counts_for_no_site() -> Iterator[None]:
 
 @mutant("cold reads", claims=("test_a_connection_keeps_its_order_behind_a_cold_key",))
 def a_warm_write_overtakes_a_cold_one() -> Iterator[None]:
-    """A batch leaves only the operations on cold keys, so later commands of their connection run first."""
+    """A batch defers only the operations on cold keys, so later commands of their connection run first."""
     leave_cold = refusals.leave_cold
 
     def singly(batch: Any, stops: list[int], cold: list[bytes], is_forwarded: bool) -> bytes:
@@ -181,7 +182,7 @@ def a_warm_write_overtakes_a_cold_one() -> Iterator[None]:
 
 @mutant("cold reads", claims=("test_a_replica_answers_other_reads_while_its_disk_works",))
 def a_cold_record_counts_as_unreadable() -> Iterator[None]:
-    """The engine does not report that it has skipped a cold record, and takes the record for damaged."""
+    """The engine does not report that it has skipped a cold record, and treats the record as corrupt."""
     with replaced(ColdReads, "raise_missing", lambda self: None):
         yield
 

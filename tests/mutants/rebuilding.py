@@ -1,6 +1,5 @@
-"""Bugs that a new form of the middle of a node invites: what is looked at too early, too seldom, or in the
-wrong one of two places.
-"""
+"""Bugs that a rewrite of a node's core invites: state that is checked too early, too seldom, or in the wrong
+one of two places."""
 
 from __future__ import annotations
 
@@ -38,7 +37,7 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
     """A command compares an element with the last flush of the bucket, and not with the last delete of the
     key. So a field of a deleted hash can be read once there is a new hash."""
 
-    def bottomless(handler: Handler, call: Call) -> Any:
+    def ignore_clear(handler: Handler, call: Call) -> Any:
         if call.record.readable and call.record.kind == call.elements[0].element_kind:
             call.record.cleared_at = call.record.flushed_at
         try:
@@ -46,15 +45,14 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
         finally:
             call.record._has_glance = False
 
-    with wrapped_handlers("hexists hget hmget hstrlen sismember smismember zmscore zscore", bottomless):
+    with wrapped_handlers("hexists hget hmget hstrlen sismember smismember zmscore zscore", ignore_clear):
         yield
 
 
 @mutant("E2", claims=(_ANEW,))
 def a_delete_of_which_others_tell_hides_no_element() -> Iterator[None]:
-    """The other replicas know of a delete that the coordinator has missed. It looks again at the elements
-    that it has read only if the key has another type now. A hash that was deleted and made anew has the
-    same type."""
+    """The other replicas know of a delete that the coordinator has missed. It rechecks the elements that it
+    has read only if the key has another type now. A hash that was deleted and recreated has the same type."""
     begin = merged_reads._Read.__init__
 
     def by_type(self: Any, pending: Any, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
@@ -67,8 +65,8 @@ def a_delete_of_which_others_tell_hides_no_element() -> Iterator[None]:
 
 @mutant("T4", claims=(_TIME,))
 def a_collection_in_memory_never_expires() -> Iterator[None]:
-    """A node keeps the view of a collection's key until the key is written again. The time at which the key
-    expires passes unnoticed."""
+    """A node caches the view of a collection's key until the key is written again, so the key's expiry passes
+    unnoticed."""
 
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
@@ -82,8 +80,8 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
 
 @mutant("E1", claims=(_TIME,))
 def a_total_that_still_grows_is_added_to_others() -> Iterator[None]:
-    """Totals of a counter become one as soon as they are older than every delete that a replica remembers.
-    A node goes on with its own total, so the increments before count twice."""
+    """The totals of a counter are folded as soon as they are older than every tombstone that a replica holds.
+    A node keeps adding to its own total, so its earlier increments count twice."""
     with replaced(pruning, "_SERIES_IDLE", 0):
         yield
 
@@ -101,7 +99,7 @@ def a_replaced_value_outlives_its_successor() -> Iterator[None]:
         return covers
 
     def known(stored: bytes) -> versions.Entries:
-        """The write that follows finds all of its context known here."""
+        """Make the following write treat its whole context as known to this node."""
         return seen.pop() if seen else versions.context(stored)
 
     with (
@@ -127,8 +125,8 @@ def an_expired_key_leaves_nothing() -> Iterator[None]:
 
 @mutant("D3", claims=(_COMMITS,))
 def a_collection_in_memory_has_what_the_disk_refused() -> Iterator[None]:
-    """The index of collections takes over a batch before the engine does. The disk is full, the command is
-    refused, and the index shows its elements."""
+    """The collection index applies a batch before the engine does. The disk is full, the command is refused,
+    and the index shows its elements."""
     original = Store._store
 
     def early(self: Store, batch: columns.Batch, *rest: Any) -> int:
@@ -166,9 +164,9 @@ def a_write_is_stored_before_it_is_routed() -> Iterator[None]:
     that nothing was done."""
 
     def apply(batch: columns.Batch, *arguments: Any) -> int:
-        places = bytes(batch.routing)
+        routing = bytes(batch.routing)
         refused = [
-            i for i in range(batch.count) if (places[i], batch.status[i]) == (columns.END, columns.FAILED)
+            i for i in range(batch.count) if (routing[i], batch.status[i]) == (columns.END, columns.FAILED)
         ]
         for index in refused:
             batch.routing[index] = columns.HERE

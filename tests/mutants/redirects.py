@@ -12,8 +12,8 @@ _FOLLOWING = "test_each_key_ends_with_its_last_write"
 
 @mutant("slots", claims=(_FOLLOWING,))
 def a_key_is_missed_between_two_pieces_of_input() -> Iterator[None]:
-    """A connection searches each piece of input by itself for keys that have got MOVED. A command whose key
-    lies in two pieces is served, and the earlier command comes after it."""
+    """A connection searches each chunk of input separately for keys that got MOVED. A command whose key spans
+    two chunks is served, and overtakes the earlier command."""
     search = ClusterConnection._search
 
     def without_tail(self: ClusterConnection, data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Bugs of hints, exchange and collection."""
+"""Bugs of hinted handoff, anti-entropy and tombstone purging."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ _AAE_TIMER_NS = 15 * 60 * 1_000_000_000
 @mutant("Z9", caught_by=("H1", "C1"), profiles=("fallbacks", "crashes"))
 def hints_of_an_earlier_run_stay() -> Iterator[None]:
     """riak_core#154, riak_kv#847. A node restarts with hints on its disk, and delivers only hints that are
-    newer than the restart. So a key has a replica less than all nodes believe, and old data is delivered much
-    later."""
+    newer than the restart. So a key has one replica fewer than all nodes believe, and old data is delivered
+    much later."""
     start, due = HintedHandoff.start, HintedHandoff._due
 
     def remember(self: Any) -> None:
@@ -34,7 +34,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
         start(self)
 
     def later(self: Any) -> list[Any]:
-        return [one for one in due(self) if one.owner not in self.earlier]
+        return [target for target in due(self) if target.owner not in self.earlier]
 
     with replaced(HintedHandoff, "start", remember), replaced(HintedHandoff, "_due", later):
         yield
@@ -42,8 +42,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
 
 @mutant("Z10", caught_by=("H1", "C1", "C2"), profiles=("fallbacks", "crashes"), fast=True)
 def hints_wait_for_the_exchange_timer() -> Iterator[None]:
-    """riak_kv#1706. Hints are delivered only when the timer of exchange runs out, after a quarter of an
-    hour."""
+    """riak_kv#1706. Hints are delivered only when the anti-entropy timer fires, after 15 minutes."""
     reachable, on_view = HintedHandoff._is_reachable, HintedHandoff.on_view
 
     def note(self: Any, view: View) -> None:
@@ -65,10 +64,10 @@ def a_corrupt_hint_is_tried_for_ever() -> Iterator[None]:
     """Scylla#4364. An unreadable hint is neither dropped nor reported. Every round of delivery begins with
     it, and fails again."""
 
-    def fail(value: bytes | None, name: bytes, place: bytes) -> Hint:
+    def fail(value: bytes | None, name: bytes, digest: bytes) -> Hint:
         if value is None:
             raise CorruptRecord("unreadable")
-        return decode(value, name, place)
+        return decode(value, name, digest)
 
     with replaced(hints, "try_decode", fail), replaced(owners, "try_decode", fail):
         yield
@@ -76,15 +75,15 @@ def a_corrupt_hint_is_tried_for_ever() -> Iterator[None]:
 
 @mutant("Z16", caught_by=("H1",), profiles=("hints",))
 def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
-    """Scylla#31602. The flag that says "corrupt" is overwritten. So unreadable hints vanish uncounted, and
-    nobody compares the replicas that they were for."""
-    end = HintStore._remove
+    """Scylla#31602. The flag that says "corrupt" is overwritten. So unreadable hints vanish uncounted, and no
+    anti-entropy exchange is started for their targets."""
+    remove = HintStore._remove
 
-    def forget(self: Any, owner: Any, places: Sequence[bytes], ending: Any) -> int:
+    def forget(self: Any, owner: Any, digests: Sequence[bytes], ending: Any) -> int:
         dropped = self._outcomes["dropped"]
-        gone = end(self, owner, places, ending)
+        removed = remove(self, owner, digests, ending)
         self._outcomes["dropped"] = dropped
-        return gone
+        return removed
 
     with replaced(HintStore, "_remove", forget):
         yield
@@ -92,7 +91,7 @@ def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
 
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1"), profiles=("flapping", "fallbacks"))
 def hints_go_without_an_answer() -> Iterator[None]:
-    """A hint is removed when it has been sent, not when its owner has it on disk."""
+    """A hint is removed when it has been sent, not when its target has it on disk."""
     ask = HintedHandoff._push_to
 
     async def sent(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
@@ -106,7 +105,7 @@ def hints_go_without_an_answer() -> Iterator[None]:
 
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1", "M6"), profiles=("fallbacks",))
 def hints_go_to_the_wrong_node() -> Iterator[None]:
-    """A hint is delivered to the next node in the layout, not to its owner."""
+    """A hint is delivered to the next node in the layout, not to its target."""
     ask = HintedHandoff._push_to
 
     async def next_one(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
@@ -134,7 +133,7 @@ def tombstones_go_at_once() -> Iterator[None]:
 
 @mutant("C1", caught_by=("C1",), profiles=("disks", "crashes"))
 def exchange_skips_a_leaf() -> Iterator[None]:
-    """An error by one at the bottom of the Merkle tree. Of the leaves that differ, the first is never
+    """An off-by-one error at the leaf level of the Merkle tree. The first of the differing leaves is never
     compared."""
     descend = MerkleComparison._descend
 
@@ -150,9 +149,9 @@ def exchange_skips_a_leaf() -> Iterator[None]:
     claims=("test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too",),
 )
 def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
-    """A write joins a hint while the hint is being delivered. The owner confirms the older part, and the
+    """A write is merged into a hint that is being delivered. The target confirms the older part, and the
     whole hint is removed."""
-    with replaced(owners.HintOwner, "touch", lambda self, places: None):
+    with replaced(owners.HintOwner, "touch", lambda self, digests: None):
         yield
 
 

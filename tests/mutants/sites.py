@@ -20,8 +20,8 @@ from tests.mutants.mutant import mutant, replaced
 
 @mutant("S1", caught_by=("C1", "H1", "Q1", "D1", "D2"), profiles=("sites",))
 def neighbours_are_taken_to_have_every_hint() -> Iterator[None]:
-    """A node keeps a hint for a node in another site. It takes the hint for delivered by a neighbour of that
-    node, although there may be no such neighbour."""
+    """A node holds a hint for a node in another site. It assumes that a neighbour of that node has delivered
+    the hint, although there may be no such neighbour."""
 
     async def push_once(peers: Any, view: Any, node: NodeId, items: Any) -> bytes:
         if node in view.nodes and view.sites[view.nodes.index(node)]:
@@ -48,17 +48,17 @@ def one_answer_speaks_for_a_site() -> Iterator[None]:
 
 @mutant("C1", caught_by=("C1",), profiles=("handoff",))
 def a_write_that_is_passed_on_is_taken_to_arrive() -> Iterator[None]:
-    """A node is to pass a write on to its neighbours, and dies with it. The coordinator keeps a hint only for
-    the dead node, not for the neighbours."""
-    with _no_hint_where(lambda asked: asked.relay is not None):
+    """A relay dies before it passes a write on to its neighbours. The coordinator stores a hint only for the
+    relay, not for the neighbours."""
+    with _no_hint_where(lambda request: request.relay is not None):
         yield
 
 
 @mutant("C1", caught_by=("C1",), profiles=("handoff",))
 def a_silent_fallback_is_taken_to_keep_its_hint() -> Iterator[None]:
-    """A fallback does not answer, and its coordinator keeps no hint in its place. The primary that is away
-    never gets the write."""
-    with _no_hint_where(lambda asked: asked.kind == quorum.HINT):
+    """A fallback does not answer, and the coordinator stores no hint instead. The unreachable primary never
+    gets the write."""
+    with _no_hint_where(lambda request: request.kind == quorum.HINT):
         yield
 
 

@@ -51,7 +51,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
     ],
 )
 def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):
-    """Seeds without the workload or the act are passed over, which only saves time."""
+    """Seeds without the workload or the act are skipped, which only saves time."""
     for plan in map(draw_trial, SEEDS):
         acts = {"", *(act.kind for episode in plan.episodes for act in episode.acts)}
         if act in acts and any(workload in bucket.workloads for bucket in plan.buckets):

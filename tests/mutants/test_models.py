@@ -1,7 +1,8 @@
 """Planted bugs break the consistency models of ``sadik check history`` that they should, and no others.
 
-Each bug runs in a story in which the shipped code keeps all models. Three nodes have strict quorums, and each
-key has one writer. A bug that keeps the models, such as a lost sibling, is for the simulator's own checkers.
+Each bug runs in a scenario in which the shipped code satisfies all models. Three nodes have strict quorums,
+and each key has one writer. A bug that violates no model, such as a lost sibling, is left to the simulator's
+own checkers.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ from sadik.study.timeline import data_of
 from tests.mutants.__main__ import mutants
 from tests.mutants.catalogue import by_name
 
-Story = Callable[[Testbed], Awaitable[None]]
+Scenario = Callable[[Testbed], Awaitable[None]]
 STALE = {"regular register", "linearizable"}
 
 
 async def a_writer_is_cut_off(bed: Testbed) -> None:
-    """The messages of the writer's node wait. Another client reads during the cut."""
+    """The messages from the writer's node are held back. Another client reads during the cut."""
     first, *others = bed.nodes
     bed.cut_one_way([first], others)
     await bed.client(node=0).set(b"key")
@@ -79,7 +80,7 @@ async def the_power_fails_between_two_reads(bed: Testbed) -> None:
     await reader.get(b"key")
 
 
-CASES: list[tuple[str, Story, set[str]]] = [
+CASES: list[tuple[str, Scenario, set[str]]] = [
     ("a write is acknowledged too early", a_writer_is_cut_off, STALE),
     ("one node counts as two", a_writer_is_cut_off, STALE),
     ("a read is answered too early", a_reader_is_cut_off, STALE),
@@ -99,7 +100,7 @@ CASES: list[tuple[str, Story, set[str]]] = [
 
 
 @cache
-def run_of(story: Story, bug: str = "") -> History:
+def run_of(story: Scenario, bug: str = "") -> History:
     shape = steady(nodes=3, sync="interval" if story is the_power_fails_between_two_reads else "always")
     # A cluster is formed once, and the shipped code must do that.
     formed_disks(shape)
@@ -109,24 +110,26 @@ def run_of(story: Story, bug: str = "") -> History:
 
 
 def broken(run: History) -> set[str]:
-    return {one.model for one in judge(of_run(run)) if one.broken}
+    return {verdict.model for verdict in judge(of_run(run)) if verdict.broken}
 
 
-@pytest.mark.parametrize(("bug", "story", "models"), CASES, ids=[bug.replace(" ", "-") for bug, *_ in CASES])
-def test_a_bug_breaks_its_models_and_no_others(bug: str, story: Story, models: set[str]) -> None:
-    assert broken(run_of(story)) == set()
-    assert broken(run_of(story, bug)) == models
+@pytest.mark.parametrize(
+    ("bug", "scenario", "models"), CASES, ids=[bug.replace(" ", "-") for bug, *_ in CASES]
+)
+def test_a_bug_breaks_its_models_and_no_others(bug: str, scenario: Scenario, models: set[str]) -> None:
+    assert broken(run_of(scenario)) == set()
+    assert broken(run_of(scenario, bug)) == models
 
 
-@pytest.mark.parametrize(("bug", "story"), [CASES[0][:2], CASES[2][:2]], ids=["write", "read"])
-def test_the_scenario_of_a_bug_replays_only_with_the_bug(bug: str, story: Story) -> None:
-    run = run_of(story, bug)
-    (verdict,) = [one for one in judge(of_run(run)) if one.model == "regular register"]
+@pytest.mark.parametrize(("bug", "scenario"), [CASES[0][:2], CASES[2][:2]], ids=["write", "read"])
+def test_the_scenario_of_a_bug_replays_only_with_the_bug(bug: str, scenario: Scenario) -> None:
+    run = run_of(scenario, bug)
+    (verdict,) = [judged for judged in judge(of_run(run)) if judged.model == "regular register"]
     assert scenario_of(run, verdict) is None
     with by_name(bug).planted():
-        scenario = parse(scenario_of(run, verdict) or "")
-        assert scenario.difference(play(scenario)) == ""
-    assert "error: " in scenario.difference(play(scenario))
+        replay = parse(scenario_of(run, verdict) or "")
+        assert replay.difference(play(replay)) == ""
+    assert "error: " in replay.difference(play(replay))
 
 
 def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tmp_path: Path) -> None:
@@ -137,14 +140,16 @@ def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tm
         result = CliRunner().invoke(mutants, [*words, bug])
         return result.exit_code, result.output + data_of(read_run((tmp_path / "run").read_text()))["summary"]
 
-    code, told = played("a read is answered too early")
+    code, output = played("a read is answered too early")
     assert code == 0
-    assert "+       2.0  bob: milk" in told
-    assert told.endswith('The bug "a read is answered too early" was injected. The page labels 1 stale read.')
-    code, told = played("expiry is not looked at")
-    assert (code, "goes the same way" in told, "stale" in told) == (1, True, False)
-    code, told = played("Z16")
-    assert (code, "--scenario needs one --mutant" in told) == (2, True)
+    assert "+       2.0  bob: milk" in output
+    assert output.endswith(
+        'The bug "a read is answered too early" was injected. The page labels 1 stale read.'
+    )
+    code, output = played("expiry is not looked at")
+    assert (code, "goes the same way" in output, "stale" in output) == (1, True, False)
+    code, output = played("Z16")
+    assert (code, "--scenario needs one --mutant" in output) == (2, True)
 
 
 def test_the_list_describes_planted_and_unplanted_bugs() -> None:

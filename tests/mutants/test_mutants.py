@@ -1,4 +1,4 @@
-"""The catalogue is whole, a mutant leaves nothing behind, and those that are found at once are found."""
+"""The catalogue is complete, a mutant leaves nothing behind, and the fast mutants are caught."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ ROOT = Path(__file__).resolve().parents[2]
 FAST = [mutant for mutant in MUTANTS if mutant.fast]
 FAST_SEEDS = 20
 CLAIMED = [mutant for mutant in MUTANTS if mutant.claims and not STORIES.intersection(mutant.claims)]
-TOLD = [mutant for mutant in MUTANTS if STORIES.intersection(mutant.claims)]
+CAUGHT_BY_SCENARIOS = [mutant for mutant in MUTANTS if STORIES.intersection(mutant.claims)]
 SLOW = (
     "writes reach one of two layouts",
     "hints go to a node that has left",
     "reads ask new replicas before they are whole",
 )
-"""Their claims take seconds to fail. Every run has these claims, and only a deep one plants these bugs."""
+"""Their claims take seconds to fail. Every run includes the claims, but only a deep run plants these bugs."""
 HUNTED = [mutant for mutant in MUTANTS if mutant.profiles]
 
 
@@ -45,14 +45,14 @@ def test_every_historic_bug_has_a_mutant_or_a_reason() -> None:
     assert set(WITHOUT) <= set(ROWS)
 
 
-def test_mutants_are_told_apart_and_tell_their_story() -> None:
+def test_mutants_have_unique_names_a_description_and_a_row() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
     assert all(mutant.story and mutant.rows for mutant in MUTANTS)
 
 
 def test_mutants_are_chosen_by_name_or_row() -> None:
     assert chosen([]) == list(MUTANTS)
-    assert [one.name for one in chosen(["Z16", "plain version vectors"])] == [
+    assert [mutant.name for mutant in chosen(["Z16", "plain version vectors"])] == [
         "plain version vectors",
         "a corrupt hint is tried for ever",
         "a corrupt hint goes without an account",
@@ -67,23 +67,23 @@ def test_mutants_are_chosen_by_name_or_row() -> None:
 def shipped() -> dict[str, Mapping[str, object]]:
     """The live namespaces of the package's modules and of their classes."""
     found: dict[str, Mapping[str, object]] = {}
-    for place, module in list(sys.modules.items()):
-        if place.partition(".")[0] == "sadik":
-            found[place] = vars(module)
+    for module_name, module in list(sys.modules.items()):
+        if module_name.partition(".")[0] == "sadik":
+            found[module_name] = vars(module)
             for name, value in vars(module).items():
-                if isinstance(value, type) and value.__module__ == place:
-                    found[f"{place}.{name}"] = vars(value)
+                if isinstance(value, type) and value.__module__ == module_name:
+                    found[f"{module_name}.{name}"] = vars(value)
     return found
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=names(list(MUTANTS)))
 def test_a_mutant_changes_the_shipped_code_and_leaves_nothing_behind(mutant: Mutant) -> None:
-    spaces = [(place, live, {**live}) for place, live in shipped().items()]
+    namespaces = [(name, live, {**live}) for name, live in shipped().items()]
 
     def changed() -> list[str]:
         return [
-            place
-            for place, live, before in spaces
+            name
+            for name, live, before in namespaces
             if len(live) != len(before) or not all(map(is_, map(live.get, before), before.values()))
         ]
 
@@ -94,8 +94,8 @@ def test_a_mutant_changes_the_shipped_code_and_leaves_nothing_behind(mutant: Mut
 
 @pytest.mark.torture
 @pytest.mark.parametrize("mutant", HUNTED, ids=names(HUNTED))
-def test_a_mutant_fits_the_functions_around_it(mutant: Mutant) -> None:
-    """One that was left behind by a change of the code fails in every run, by an error of its own."""
+def test_mutant_matches_the_signatures_of_the_code_that_it_patches(mutant: Mutant) -> None:
+    """A mutant that a code change has made stale fails in every run, with an error of its own."""
     result = run_mutated(mutant, 0, mutant.profiles[0])
     errors = ("TypeError", "AttributeError", "NameError")
     assert [
@@ -103,7 +103,7 @@ def test_a_mutant_fits_the_functions_around_it(mutant: Mutant) -> None:
     ] == []
 
 
-def test_a_mutant_goes_when_its_run_fails() -> None:
+def test_patch_is_undone_when_its_block_raises() -> None:
     class Owner:
         name = "before"
 
@@ -131,7 +131,7 @@ def test_a_run_is_the_same_before_and_after_a_mutant() -> None:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("mutant", FAST, ids=names(FAST))
-def test_what_is_found_at_once_is_found(mutant: Mutant) -> None:
+def test_fast_mutant_is_caught_within_a_few_seeds(mutant: Mutant) -> None:
     found = hunt(mutant, FAST_SEEDS)
     assert not found.false_alarms
     assert found.caught, f"not within {FAST_SEEDS} seeds of {', '.join(mutant.profiles)}"
@@ -140,7 +140,7 @@ def test_what_is_found_at_once_is_found(mutant: Mutant) -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "mutant",
-    [pytest.param(one, marks=[pytest.mark.deep] if one.name in SLOW else []) for one in CLAIMED],
+    [pytest.param(mutant, marks=[pytest.mark.deep] if mutant.name in SLOW else []) for mutant in CLAIMED],
     ids=names(CLAIMED),
 )
 def test_claims_on_one_cluster_do_not_hold_with_a_mutant(mutant: Mutant) -> None:
@@ -149,8 +149,8 @@ def test_claims_on_one_cluster_do_not_hold_with_a_mutant(mutant: Mutant) -> None
 
 @pytest.mark.sampled
 @pytest.mark.deep
-@pytest.mark.parametrize("mutant", TOLD, ids=names(TOLD))
-def test_random_stories_of_a_quick_run_notice_a_mutant(mutant: Mutant) -> None:
+@pytest.mark.parametrize("mutant", CAUGHT_BY_SCENARIOS, ids=names(CAUGHT_BY_SCENARIOS))
+def test_random_scenarios_of_a_quick_run_catch_a_mutant(mutant: Mutant) -> None:
     assert broken_claims(mutant) == mutant.claims
 
 
@@ -173,7 +173,7 @@ def run_with(mutant: Mutant, plan: object) -> object:
 @pytest.mark.parametrize(
     ("word", "jobs", "code"), [("contexts are ignored", 1, 0), ("contexts are ignored", 2, 0), ("Z12", 1, 2)]
 )
-def test_the_command_shows_a_table_or_says_what_there_is(word: str, jobs: int, code: int) -> None:
+def test_command_prints_a_table_or_rejects_an_unknown_mutant(word: str, jobs: int, code: int) -> None:
     command = [sys.executable, "-m", "tests.mutants", "--mutant", word, "--seeds-max", "5", f"--jobs={jobs}"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.returncode == code, done.stderr

@@ -1,4 +1,4 @@
-"""Mutations change one thing each, and the tests around them notice."""
+"""The mutation tool: each mutation changes one thing, and the tests of its file notice it."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_every_pattern_of_a_protocol_matches(name: str) -> None:
             assert re.search(rf"(def|class) {function}\b", (ROOT / target.path).read_text()), function
 
 
-def test_every_file_of_the_core_of_admission_and_of_commit_order_has_a_protocol() -> None:
+def test_every_file_of_node_admission_and_commit_order_has_a_protocol() -> None:
     files = matching("sadik", "node/**/*.py")
     subject = re.compile(r'\A"""Admission control|^class CommitOrder:|commit_order\.add', re.MULTILINE)
     files += [file for file in matching("sadik", "**/*.py") if subject.search((ROOT / file).read_text())]
@@ -114,7 +114,7 @@ def test_changed_lines_are_those_of_the_work_tree_and_a_renamed_file_has_none(tm
     assert changed_lines("HEAD", tmp_path) == {Path("edited.py"): {2, 5, 6}, Path("added.py"): {1, 2}}
 
 
-def test_changed_tests_look_for_the_mutations_of_changed_lines() -> None:
+def test_mutations_of_changed_lines_face_the_changed_tests() -> None:
     files = [
         "sadik/node/throttle.py",
         "tests/api/test_a.py",
@@ -127,7 +127,7 @@ def test_changed_tests_look_for_the_mutations_of_changed_lines() -> None:
     assert {mutation.line for mutation in target.mutations(SOURCE, ast.parse(SOURCE))} == {3}
 
 
-def test_mutations_that_are_apart_are_planted_together() -> None:
+def test_non_overlapping_mutations_are_planted_together() -> None:
     mutations = {mutation.text: mutation for mutation in mutations_of(PATH, SOURCE, ast.parse(SOURCE))}
     apart = [mutations["<="], mutations["in"], mutations["or"]]
     assert are_apart(apart)
@@ -137,7 +137,7 @@ def test_mutations_that_are_apart_are_planted_together() -> None:
 
 
 @pytest.mark.deep
-def test_one_look_at_many_mutations_names_those_that_fail_alone(
+def test_bisection_finds_the_mutations_that_fail_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = "def f(a, b):\n    return (1 if a < b else 2), a > b, a == b\n"
@@ -157,7 +157,7 @@ def test_a_module_has_its_own_tests_first() -> None:
     assert "tests/node/coordinator/test_batches.py" in others
 
 
-def test_functions_change_where_they_are_and_tell_which_mutations_matter(
+def test_functions_are_patched_in_place_and_probes_report_reached_mutations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = "def f(a, b):\n    return 1 if a < b else 2\n"
@@ -184,7 +184,7 @@ def test_functions_change_where_they_are_and_tell_which_mutations_matter(
     assert f(2, 2) == 2
 
 
-def test_probes_take_arrays() -> None:
+def test_probes_accept_numpy_arrays() -> None:
     source = "def f(a):\n    return a < 2\n"
     tree, names, reached = ast.parse(source), {}, []
     listen(reached.append)

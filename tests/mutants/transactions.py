@@ -15,14 +15,14 @@ _BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_va
 
 @mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
 def a_transaction_asks_nobody() -> Iterator[None]:
-    """A transaction takes its own replica for R replicas. It reads old values, and writes on them."""
+    """A transaction treats its local replica as a quorum of R. It reads stale values, and updates them."""
     with _asking_until(0):
         yield
 
 
 @mutant("Q1", claims=("test_a_script_asks_for_a_key_that_it_finds_in_its_second_run",))
 def a_transaction_asks_only_once() -> Iterator[None]:
-    """The answers make a script use another key. Nobody is asked for that key."""
+    """The answers of a quorum read make a script use another key, which gets no quorum read."""
     with _asking_until(1):
         yield
 
@@ -43,7 +43,7 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
     """A transaction waits for R replicas, and does not merge their answers. Its first run counts."""
     take = QuorumReplication._take_records
 
-    def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, pending: Any, news: Any) -> None:
+    def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, pending: Any, newer: Any) -> None:
         take(self, asking, deadline_ns, pending, {})
 
     with overridden(full_node, "QuorumReplication", _take_records=deaf):
@@ -52,8 +52,8 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
 
 @mutant("D2", claims=("test_an_update_that_comes_while_another_one_asks_follows_it",))
 def a_transaction_is_not_validated() -> Iterator[None]:
-    """A key is written while a transaction asks for it. The transaction commits what it has made of the older
-    value, so one of two updates is lost."""
+    """A key is written during a transaction's quorum read. The transaction commits what it has computed from
+    the older value, so one of two updates is lost."""
     ask = QuorumReplication.ask
 
     def trusting(

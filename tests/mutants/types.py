@@ -36,7 +36,7 @@ def a_refused_increment_counts() -> Iterator[None]:
 
 @mutant("E1", caught_by=("E1",), profiles=("types",))
 def an_increment_is_written_again_though_it_counts() -> Iterator[None]:
-    """A coordinator hears of a DEL that it had missed, and repeats the increments that the DEL has ended. It
+    """A coordinator learns of a DEL that it had missed, and repeats the increments that the DEL hides. It
     also repeats increments that are newer than the DEL, and these count twice."""
     with replaced(merged_reads, "_series_begins", lambda stored: 0):
         yield
@@ -44,7 +44,7 @@ def an_increment_is_written_again_though_it_counts() -> Iterator[None]:
 
 @mutant("H1", caught_by=("H1", "E1", "E2", "C1"), profiles=("types",))
 def hints_of_elements_go_nowhere() -> Iterator[None]:
-    """The delivery of hints knows only keys. Hints for elements of collections are counted as delivered, and
+    """Hinted handoff handles only keys. Hints for elements of collections are counted as delivered, and
     dropped."""
     ask = HintedHandoff._push_to
 
@@ -67,13 +67,13 @@ def totals_replace_each_other() -> Iterator[None]:
     def newest_only(self: Store, batch: columns.Batch) -> int:
         ticket = merge(self, batch)
         for index in range(batch.count):
-            place = batch.digest(index)
-            entries, values = versions.decode(self.sets([place])[0] or b"")
+            digest = batch.digest(index)
+            entries, values = versions.decode(self.sets([digest])[0] or b"")
             totals = sorted(value.stamp for value in values if value.kind == typed.TOTAL)
             if len(totals) > 1:
                 left = [value for value in values if value.kind != typed.TOTAL or value.stamp == totals[-1]]
                 space = memoryview(batch.spaces).cast("I")[index]
-                ticket = self.engine.put(place, batch.name(index), versions.encode(entries, left), space)
+                ticket = self.engine.put(digest, batch.name(index), versions.encode(entries, left), space)
         return ticket
 
     with replaced(Store, "_merge", newest_only):
@@ -138,8 +138,8 @@ def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
 
 @mutant("E1", claims=("test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal",))
 def the_tombstone_of_a_counter_has_no_floor() -> Iterator[None]:
-    """A counter expires on one side of a network partition. Its tombstone ends it on the side that has kept
-    renewing it."""
+    """A counter expires on one side of a network partition. Its tombstone deletes it on the side that has
+    kept renewing it."""
     make = pruning._tombstone_of
     with replaced(pruning, "_tombstone_of", lambda *values: make(*values)._replace(metadata=b"")):
         yield

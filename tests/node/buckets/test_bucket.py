@@ -1,4 +1,4 @@
-"""The phases of a conversion, and the limits of the facts that gossip brings."""
+"""The phases of a conversion, and the limits on gossiped bucket metadata."""
 
 from __future__ import annotations
 
@@ -67,17 +67,17 @@ def test_only_a_finished_conversion_leaves_no_trace_in_the_summary():
         ("home", ["a", "c"], ["d", "a,b"]),
     ],
 )
-def test_facts_are_taken_up_to_their_limits(field, valid, invalid):
-    def facts(value):
+def test_gossiped_metadata_is_accepted_up_to_its_limits(field, valid, invalid):
+    def gossiped(value):
         if field in GossipedBucket.__struct_fields__:
             return replace(GossipedBucket(b"b", 0, 0), **{field: value})
         return GossipedBucket(b"b", 0, 0, BucketProperties(n="a=1,b=1,c=1", **{field: value}))
 
     for value in valid:
-        check_gossiped(facts(value))
+        check_gossiped(gossiped(value))
     for value in invalid:
         with pytest.raises(InvalidRequest):
-            check_gossiped(facts(value))
+            check_gossiped(gossiped(value))
 
 
 @pytest.mark.parametrize(

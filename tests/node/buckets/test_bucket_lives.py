@@ -36,7 +36,7 @@ def count(engine, space):
     return engine.count(space) + engine.count(space | ELEMENTS)
 
 
-def test_only_a_client_brings_a_removed_bucket_back(buckets):
+def test_only_a_client_write_recreates_a_removed_bucket(buckets):
     buckets.for_write(spare_of(BUCKET))
     buckets.remove(BUCKET, 5)
     buckets.for_merge(BUCKET)
@@ -58,7 +58,7 @@ def test_resizing_resets_only_the_quorums_and_the_home_that_do_not_fit(buckets):
     ("is_prepared", "generation", "left"),
     [(True, 0, (2, 0)), (True, 1, (0, 2)), (False, 1, (0, 0)), (True, 2, (0, 0))],
 )
-def test_only_a_whole_copy_of_the_next_generation_replaces_a_bucket(
+def test_only_a_complete_copy_of_the_next_generation_replaces_a_bucket(
     engine, buckets, is_prepared, generation, left
 ):
     bucket, on_switch = buckets.for_write(BUCKET), Mock()
@@ -77,7 +77,7 @@ def test_only_a_whole_copy_of_the_next_generation_replaces_a_bucket(
     assert (other.get(BUCKET).generation, other.get(BUCKET).conversion) == (generation, bucket.conversion)
 
 
-def test_each_change_of_consistency_begins_without_records(engine, buckets):
+def test_each_change_of_consistency_empties_the_bucket(engine, buckets):
     for consistent in (True, False):
         space = fill(engine, buckets.for_write(BUCKET).space)
         buckets.set_properties(BUCKET, BucketProperties(consistent=consistent))
@@ -108,7 +108,7 @@ def test_indexes_follow_the_properties(engine, buckets, index, properties):
     assert on_caches.call_count == (2 if index == "caches" else 0)
 
 
-def test_local_writes_end_the_single_coordinator(buckets):
+def test_w_local_resets_updates_one(buckets):
     buckets.set_properties(BUCKET, BucketProperties(updates="one"))
     buckets.set_properties(BUCKET, BucketProperties(updates="one", w="local"))
     assert buckets.properties(BUCKET) == BucketProperties(w="local")

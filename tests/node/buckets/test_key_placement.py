@@ -1,4 +1,4 @@
-"""Buckets with slots: new clusters have them, and other clusters stay as they are."""
+"""Key placement by hash slot: new clusters use it, and existing clusters keep their placement."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ def test_numbered_databases_of_a_new_cluster_have_slots_and_are_not_stored() -> 
     run(scenario())
 
 
-def test_every_node_finds_what_another_one_wrote() -> None:
-    """By plain commands, updates and collections, and after a node that was away has been repaired."""
+def test_every_node_reads_what_other_nodes_wrote() -> None:
+    """Covers blind writes, updates and collections, and a node that was down and has been repaired."""
 
     async def scenario() -> None:
         async with slot_cluster(5, engine="log") as cluster:
@@ -82,7 +82,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
 
 
 def test_change_that_does_not_name_slots_keeps_them() -> None:
-    """Programs that know nothing of slots replace the properties of a bucket with keys, or ask for tags."""
+    """Clients that are unaware of slots replace the properties of a non-empty bucket, or enable tags."""
 
     async def scenario() -> None:
         async with slot_cluster(5) as cluster:
@@ -99,20 +99,20 @@ def test_change_that_does_not_name_slots_keeps_them() -> None:
 
 
 @pytest.mark.parametrize("is_new", [False, True])
-def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
+def test_empty_bucket_can_switch_slots_durably(is_new: bool) -> None:
     async def scenario() -> None:
-        founded: Any = slot_cluster if is_new else Cluster
-        async with founded(5, engine="log") as one:
-            client, coordinator = (await served(one))["n1"], one.node("n1")
-            assert has_slots(one, b"0") == is_new
+        make_cluster: Any = slot_cluster if is_new else Cluster
+        async with make_cluster(5, engine="log") as cluster:
+            client, coordinator = (await served(cluster))["n1"], cluster.node("n1")
+            assert has_slots(cluster, b"0") == is_new
             await client.call(b"SET", b"key", b"v")
             await client.call(b"DEL", b"key")
             await coordinator.bucket_changes.set_properties(b"0", BucketProperties(slots=not is_new))
-            assert has_slots(one, b"0") != is_new
+            assert has_slots(cluster, b"0") != is_new
             assert await client.call(b"MSET", *(word for key in KEYS for word in (key, key))) == OK
-            one.crash("n2")
-            await one.restart("n2")
-            assert (has_slots(one, b"0"), has_slots(one, b"1")) == (not is_new, is_new)
-            assert await one.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
+            cluster.crash("n2")
+            await cluster.restart("n2")
+            assert (has_slots(cluster, b"0"), has_slots(cluster, b"1")) == (not is_new, is_new)
+            assert await cluster.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
 
     run(scenario())

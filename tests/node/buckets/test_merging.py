@@ -1,4 +1,4 @@
-"""Concurrent changes of a bucket merge property by property, also beside nodes of earlier versions."""
+"""Concurrent changes of a bucket merge property by property, also with nodes of earlier versions."""
 
 from __future__ import annotations
 
@@ -18,15 +18,17 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 
 NAME = b"carts"
-LAST_STAMP = (1 << 64) - 1
+TIMESTAMP_MAX = (1 << 64) - 1
 
 
 def nodes(count=2):
     return [BucketRegistry(MemoryEngine()) for _ in range(count)]
 
 
-def change(node, timestamp, facts=None, **values):
-    node.set_properties(NAME, replace(node.properties(NAME), **values), timestamp, [*values], **facts or {})
+def change(node, timestamp, metadata=None, **values):
+    node.set_properties(
+        NAME, replace(node.properties(NAME), **values), timestamp, [*values], **metadata or {}
+    )
 
 
 def exchange(*registries):
@@ -69,7 +71,7 @@ def test_a_stale_node_does_not_bring_back_a_removed_ttl():
     assert exchange(first, stale) == BucketProperties(requests_per_second=5)
 
 
-def test_a_change_to_the_value_that_a_stale_node_has_wins_over_an_earlier_one():
+def test_later_change_wins_even_if_it_leaves_the_stale_nodes_value_unchanged():
     first, stale = nodes()
     change(first, 10, ttl_ms=60_000)
     change(stale, 20, ttl_ms=None)
@@ -118,7 +120,7 @@ def test_a_conversion_and_a_resizing_outrank_timestamps_but_keep_other_changes()
     assert (stale.get(NAME).generation, stale.get(NAME).resized) == (1, 7)
 
 
-def test_consistency_ends_only_with_a_new_life():
+def test_strong_consistency_ends_only_with_a_new_incarnation():
     first, second = nodes()
     change(first, 10, consistent=True)
     change(second, 20, tags=True)
@@ -140,7 +142,7 @@ def test_consistency_ends_only_with_a_new_life():
         ({"consistent": True}, {"evict": True, "r": 1, "updates": "anywhere"}),
     ],
 )
-def test_conflicting_changes_are_resolved_alike_and_reported_until_the_next_change(kept, reset, timestamps):
+def test_conflicts_are_resolved_identically_and_reported_until_the_next_change(kept, reset, timestamps):
     first, second, alone = nodes(3)
     for node in (first, alone):
         change(node, timestamps[0], **kept)
@@ -167,7 +169,7 @@ def test_a_reset_property_stays_reset_when_its_conflict_ends():
 
 
 @pytest.mark.parametrize("other", [{"w": "local"}, {"together": True, "partition": 0}])
-def test_the_automatic_single_coordinator_gives_way_without_a_report(other):
+def test_automatic_single_coordinator_is_overruled_without_a_report(other):
     first, second = nodes()
     change(first, 0, updates="one")
     change(second, 10, **other)
@@ -183,7 +185,7 @@ def test_a_property_counts_as_set_even_with_its_default():
     assert timestamp_of(node.get(NAME).timestamps, "slots") == 20
 
 
-def test_an_earlier_version_takes_the_result_of_a_merge():
+def test_an_earlier_version_accepts_the_result_of_a_merge():
     (first, second), earlier = nodes(), EarlierVersion(MemoryEngine())
     change(first, 10, w=3)
     change(second, 20, r=1)
@@ -214,11 +216,11 @@ def test_the_greatest_timestamp_can_be_merged():
     (node,) = nodes(1)
     change(node, 10, w=3)
     entry = GossipedBucket(
-        NAME, 0, LAST_STAMP, timestamps=FieldTimestamps(changed={"r": LAST_STAMP, "unknown": 1})
+        NAME, 0, TIMESTAMP_MAX, timestamps=FieldTimestamps(changed={"r": TIMESTAMP_MAX, "unknown": 1})
     )
     assert node.merge(msgspec.msgpack.encode([entry]))
-    assert node.get(NAME).timestamps == FieldTimestamps(changed={"r": LAST_STAMP, "w": 10})
-    assert node.get(NAME).stamp == LAST_STAMP
+    assert node.get(NAME).timestamps == FieldTimestamps(changed={"r": TIMESTAMP_MAX, "w": 10})
+    assert node.get(NAME).stamp == TIMESTAMP_MAX
 
 
 @pytest.mark.parametrize("seed", range(30))

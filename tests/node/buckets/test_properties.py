@@ -1,4 +1,4 @@
-"""Properties that make no sense are refused by name."""
+"""Invalid bucket properties are refused with an error that names the property."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Properties of buckets are read as people write them."""
+"""Parsing of hand-written JSON documents with bucket properties."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from sadik.node.buckets.property_documents import decode_document, decode_proper
 from sadik.node.buckets.registry import BucketProperties
 
 
-def test_json_may_begin_as_editors_save_it():
-    """A byte order mark does not count, and UTF-16 is what PowerShell writes."""
+def test_json_may_have_a_byte_order_mark_or_be_utf16():
+    """Editors add byte order marks, and PowerShell writes UTF-16."""
     document = b'{"content_type": "a/b"}'
     kind = msgspec.defstruct("Kind", [("content_type", str)])
     for body in (document, codecs.BOM_UTF8 + document, document.decode().encode("utf-16")):
@@ -31,7 +31,7 @@ def test_json_may_begin_as_editors_save_it():
         ('{"ttl_ms": "5000"}', {"ttl_ms": 5000}),
     ],
 )
-def test_properties_are_read_as_people_write_them(text, fields):
+def test_properties_accept_quoted_numbers_and_units(text, fields):
     assert decode_properties(text.encode()) == BucketProperties(**fields)
 
 
@@ -49,6 +49,6 @@ def test_properties_are_read_as_people_write_them(text, fields):
         ('{"W": 2}', "unknown field `W`"),
     ],
 )
-def test_wrong_properties_are_told_in_words_of_people(text, reason):
+def test_invalid_properties_get_readable_errors(text, reason):
     with pytest.raises(InvalidRequest, match=f"^invalid bucket properties: .*{reason}$"):
         decode_properties(text.encode())

@@ -1,4 +1,4 @@
-"""Names of quorums: those of sites come back from the kernel's numbers, and numbers stay numbers."""
+"""Quorum names: the kernel's codes for site quorums map back to names, and numbers stay numbers."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ def test_quorum_of_sites_keeps_its_name(name) -> None:
     assert name_of(SITE_QUORUMS[name]) == name
 
 
-def test_no_number_of_replies_is_taken_for_a_name() -> None:
+def test_numeric_quorum_is_never_mistaken_for_a_named_one() -> None:
     """A bucket's properties are shown as they were set, up to the greatest N."""
     assert [name_of(number) for number in range(64)] == list(range(64))

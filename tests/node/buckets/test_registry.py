@@ -1,5 +1,6 @@
-"""Buckets: after a power cut that kept a record and lost the one that gave its bucket the space; and what all
-nodes come to agree on of them.
+"""The bucket registry: recovery after a power cut, and convergence by gossip.
+
+The power cut keeps a data record, but loses the metadata record that assigned the bucket's space.
 """
 
 from __future__ import annotations
@@ -41,33 +42,35 @@ def put(engine: Engine, key: bytes, *, space: int, timestamp: int, bucket: bytes
 
 
 @ENGINES
-def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> None:
-    """What was written after FLUSHDB is in sight, counted and kept; what was before is hidden, and nothing
-    that this node does not know to be older: the floor is shared."""
+def test_lost_truncation_is_redone_on_recovery(open_engine: Callable[[], Engine]) -> None:
+    """Writes after the FLUSHDB stay visible and counted, and earlier ones are hidden.
+
+    Nothing is hidden unless this node knows it to be older, because all nodes share the flush timestamp.
+    """
     engine = open_engine()
     first = BucketRegistry(engine)
     assert (first.for_write(b"0").space, first.for_write(b"1").space) == (1, 2)
     put(engine, b"before", space=1, timestamp=10)
     put(engine, b"other", space=2, timestamp=11, bucket=b"1")
-    # FLUSHDB at stamp 20 took space 3, another one at 30 space 4; both records are lost.
+    # A FLUSHDB at timestamp 20 took space 3, and another at 30 took space 4. Both metadata records are lost.
     put(engine, b"between", space=3, timestamp=21)
     put(engine, b"late", space=4, timestamp=32)
     put(engine, b"after", space=4, timestamp=31)
     assert engine.spaces() == [1, 2, 3, 4]
-    again = BucketRegistry(engine)
-    bucket = again.get(b"0")
+    restarted = BucketRegistry(engine)
+    bucket = restarted.get(b"0")
     assert bucket.space == 4
     assert bucket.flushed_at == 21
-    assert again.get(b"1").flushed_at == 0
+    assert restarted.get(b"1").flushed_at == 0
     assert [engine.count(space) for space in (1, 2, 3, 4)] == [0, 1, 0, 2]
-    # It is on record now, and numbers are not used twice.
+    # The recovered state is persisted, and space numbers are not reused.
     assert stored_metadata(BucketRegistry(engine).get(b"0")) == stored_metadata(bucket)
-    assert again.for_write(b"2").space == 5
+    assert restarted.for_write(b"2").space == 5
 
 
 @ENGINES
-def test_lost_first_write_of_a_bucket_gives_it_its_space_back(open_engine: Callable[[], Engine]) -> None:
-    """A bucket whose record is gone and whose data is not would be in no listing."""
+def test_bucket_whose_metadata_was_lost_gets_its_space_back(open_engine: Callable[[], Engine]) -> None:
+    """Otherwise a bucket with data but no metadata record would be in no listing."""
     engine = open_engine()
     put(engine, b"k", space=1, timestamp=10)
     registry = BucketRegistry(engine)
@@ -78,10 +81,15 @@ def test_lost_first_write_of_a_bucket_gives_it_its_space_back(open_engine: Calla
 
 
 @ENGINES
-def test_lost_writes_of_a_bucket_are_no_truncation_for_others(open_engine: Callable[[], Engine]) -> None:
-    """Found by the simulator (default/1002238, D2): a power cut took a bucket's record and its first writes,
-    which other nodes had acknowledged, and left a later one. The node took the latter for the first write
-    after a FLUSHDB, and hid what was older, at all nodes by gossip."""
+def test_lost_first_writes_of_a_bucket_are_not_gossiped_as_a_truncation(
+    open_engine: Callable[[], Engine],
+) -> None:
+    """Found by the simulator (default/1002238, D2).
+
+    A power cut lost a bucket's record and its first writes, which other nodes had acknowledged, and left a
+    later write. The node mistook it for the first write after a FLUSHDB, and through gossip hid all older
+    values on every node.
+    """
     engine = open_engine()
     put(engine, b"late", space=1, timestamp=20)
     elsewhere = registry(("write", b"0", 0))
@@ -91,7 +99,7 @@ def test_lost_writes_of_a_bucket_are_no_truncation_for_others(open_engine: Calla
 
 @ENGINES
 def test_spaces_retired_in_order_stay_garbage(open_engine: Callable[[], Engine]) -> None:
-    """The ordinary restart: an older life of a bucket is not mistaken for a younger one."""
+    """An ordinary restart: a bucket's retired space is not mistaken for a newer one."""
     engine = open_engine()
     first = BucketRegistry(engine)
     first.for_write(b"1")
@@ -99,13 +107,13 @@ def test_spaces_retired_in_order_stay_garbage(open_engine: Callable[[], Engine])
     put(engine, b"k", space=2, timestamp=10)
     first.truncate(b"0", 20)
     put(engine, b"n", space=3, timestamp=21)
-    again = BucketRegistry(engine)
-    assert (again.get(b"0").space, again.get(b"0").flushed_at) == (3, 20)
+    restarted = BucketRegistry(engine)
+    assert (restarted.get(b"0").space, restarted.get(b"0").flushed_at) == (3, 20)
     assert engine.count(2) == 0
 
 
-def test_without_room_nothing_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
-    """A start on a full disk waits with it, and compaction may not take the records meanwhile."""
+def test_recovery_on_a_full_disk_drops_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    """Recovery of the bucket is postponed, and compaction must not drop its records meanwhile."""
 
     class Full(MemoryEngine):
         def system_put(self, name: bytes, value: bytes) -> int:
@@ -123,24 +131,27 @@ def test_without_room_nothing_is_dropped(caplog: pytest.LogCaptureFixture) -> No
 
 
 def registry(*acts: tuple[str, bytes, int]) -> BucketRegistry:
-    """A registry after some acts on it."""
-    made = BucketRegistry(MemoryEngine())
-    made.newest_before_start = lambda: 0
+    """Return a registry after the given (action, bucket, number) steps."""
+    result = BucketRegistry(MemoryEngine())
+    result.newest_before_start = lambda: 0
     for act, name, number in acts:
         if act == "write":
-            made.for_write(name)
+            result.for_write(name)
         elif act == "flush":
-            made.truncate(name, number)
+            result.truncate(name, number)
         else:
-            made.set_properties(name, BucketProperties(n=1 + number % 16), timestamp=number)
-    return made
+            result.set_properties(name, BucketProperties(n=1 + number % 16), timestamp=number)
+    return result
 
 
 def joined(*registries: BucketRegistry) -> dict[bytes, tuple]:
     whole = registry()
-    for item in registries:
-        whole.merge(item.export())
-    return {name: (one.flushed_at, one.properties, one.timestamps) for name, one in whole.by_name.items()}
+    for other in registries:
+        whole.merge(other.export())
+    return {
+        name: (bucket.flushed_at, bucket.properties, bucket.timestamps)
+        for name, bucket in whole.by_name.items()
+    }
 
 
 ACTS = st.lists(
@@ -152,9 +163,9 @@ ACTS = st.lists(
 
 
 @given(ACTS, ACTS, ACTS)
-def test_merge_is_a_join(one: list, other: list, third: list) -> None:
-    """Whatever order gossip brings them in, all nodes come to the same properties and floors."""
-    a, b, c = registry(*one), registry(*other), registry(*third)
+def test_merge_is_a_join(first: list, second: list, third: list) -> None:
+    """All nodes converge on the same properties and flush timestamps, whatever the order of gossip."""
+    a, b, c = registry(*first), registry(*second), registry(*third)
     assert joined(a, b, c) == joined(c, b, a) == joined(b, a, a, c)
     before = a.digest()
     assert a.merge(b.export()) == (a.digest() != before)
@@ -162,103 +173,104 @@ def test_merge_is_a_join(one: list, other: list, third: list) -> None:
 
 
 def test_the_properties_set_last_win_everywhere() -> None:
-    """Whoever sets them counts above all it has seen, whatever its own clock says."""
-    one, other = registry(), registry()
-    one.set_properties(b"x", BucketProperties(n=2), timestamp=100)
-    other.merge(one.export())
-    assert other.get(b"x").properties.n == 2
-    other.set_properties(b"x", BucketProperties(n=5), timestamp=7)
-    one.merge(other.export())
-    assert one.get(b"x").properties.n == 5
-    assert one.digest() == other.digest()
+    """A change gets a timestamp above all that its node has seen, whatever the node's clock says."""
+    first, second = registry(), registry()
+    first.set_properties(b"x", BucketProperties(n=2), timestamp=100)
+    second.merge(first.export())
+    assert second.get(b"x").properties.n == 2
+    second.set_properties(b"x", BucketProperties(n=5), timestamp=7)
+    first.merge(second.export())
+    assert first.get(b"x").properties.n == 5
+    assert first.digest() == second.digest()
 
 
-def test_a_merged_bucket_is_on_record() -> None:
-    """A restart knows what gossip brought; a bucket that others made is listed here."""
+def test_merged_bucket_is_persisted() -> None:
+    """Gossiped metadata survives a restart, and buckets that other nodes created are listed locally."""
     engine = MemoryEngine()
-    here = BucketRegistry(engine)
-    there = registry(("set", b"x", 9), ("flush", b"y", 30), ("write", b"z", 0))
-    assert here.merge(there.export())
-    assert here.names() == [b"x", b"y", b"z"]
-    again = BucketRegistry(engine)
-    assert again.digest() == here.digest() == there.digest()
-    assert again.get(b"y").flushed_at == 30
+    local = BucketRegistry(engine)
+    remote = registry(("set", b"x", 9), ("flush", b"y", 30), ("write", b"z", 0))
+    assert local.merge(remote.export())
+    assert local.names() == [b"x", b"y", b"z"]
+    restarted = BucketRegistry(engine)
+    assert restarted.digest() == local.digest() == remote.digest()
+    assert restarted.get(b"y").flushed_at == 30
 
 
-def test_a_greater_floor_from_elsewhere_truncates() -> None:
-    """FLUSHDB at another node: nothing here can be newer, so everything goes, counted and all."""
+def test_later_flush_timestamp_from_a_peer_truncates() -> None:
+    """FLUSHDB at another node. No local record can be newer, so all are dropped and no longer counted."""
     engine = MemoryEngine()
-    here = BucketRegistry(engine)
-    space = here.for_write(b"0").space
+    local = BucketRegistry(engine)
+    space = local.for_write(b"0").space
     put(engine, b"k", space=space, timestamp=10)
-    here.newest_before_start = lambda: 20
-    assert here.merge(registry(("flush", b"0", 20)).export())
-    assert here.get(b"0").flushed_at == 20
-    assert here.get(b"0").space > space
-    assert engine.count(here.get(b"0").space) == engine.count(space) == 0
-    assert not here.merge(registry(("flush", b"0", 19)).export())
+    local.newest_before_start = lambda: 20
+    assert local.merge(registry(("flush", b"0", 20)).export())
+    assert local.get(b"0").flushed_at == 20
+    assert local.get(b"0").space > space
+    assert engine.count(local.get(b"0").space) == engine.count(space) == 0
+    assert not local.merge(registry(("flush", b"0", 19)).export())
 
 
 @pytest.mark.parametrize("known", [True, False], ids=["newer", "not known"])
-def test_a_floor_that_comes_late_takes_nothing_newer_with_it(known: bool) -> None:
-    """A node that was down hears of the FLUSHDB after writes that followed it: those stay and are counted."""
+def test_flush_timestamp_that_arrives_late_keeps_newer_records(known: bool) -> None:
+    """A node that was down learns of the FLUSHDB after later writes, which stay and are counted."""
     engine = MemoryEngine()
-    here = BucketRegistry(engine)
-    space = here.for_write(b"0").space
+    local = BucketRegistry(engine)
+    space = local.for_write(b"0").space
     put(engine, b"old", space=space, timestamp=10)
     put(engine, b"new", space=space, timestamp=30)
     if known:
-        here.newest_before_start = lambda: 30
-    assert here.merge(registry(("flush", b"0", 20)).export())
-    assert (here.get(b"0").flushed_at, here.get(b"0").space) == (20, space)
+        local.newest_before_start = lambda: 30
+    assert local.merge(registry(("flush", b"0", 20)).export())
+    assert (local.get(b"0").flushed_at, local.get(b"0").space) == (20, space)
     while engine.maintain(1 << 20):
         pass
     assert engine.count(space) == 2
 
 
-def test_every_change_is_told_once_wherever_it_was_made() -> None:
-    """Who caches floors and properties must hear of both kinds; creation changes neither."""
-    told: list[bytes] = []
-    here = registry()
-    here.on_change = told.append
-    here.for_write(b"a")
-    assert told == []
-    here.set_properties(b"a", BucketProperties(n=1))
-    here.truncate(b"b", 5)
-    assert told == [b"a", b"b"]
-    there = registry(("set", b"c", 1), ("flush", b"b", 9), ("write", b"d", 0))
-    here.merge(there.export())
-    assert told == [b"a", b"b", b"b", b"c"]
-    here.merge(there.export())
-    assert len(told) == 4
+def test_every_change_is_reported_once_wherever_it_was_made() -> None:
+    """Caches of flush timestamps and properties must see local and merged changes. Creation changes
+    neither."""
+    reported: list[bytes] = []
+    local = registry()
+    local.on_change = reported.append
+    local.for_write(b"a")
+    assert reported == []
+    local.set_properties(b"a", BucketProperties(n=1))
+    local.truncate(b"b", 5)
+    assert reported == [b"a", b"b"]
+    remote = registry(("set", b"c", 1), ("flush", b"b", 9), ("write", b"d", 0))
+    local.merge(remote.export())
+    assert reported == [b"a", b"b", b"b", b"c"]
+    local.merge(remote.export())
+    assert len(reported) == 4
 
 
-def test_values_stored_before_there_were_stamps_are_read_and_beat_the_defaults() -> None:
-    """An upgrade in place keeps what was set, also when it meets a node that has set nothing."""
+def test_metadata_stored_without_timestamps_is_read_and_beats_the_defaults() -> None:
+    """An in-place upgrade keeps the properties, even after a merge with a node that has set none."""
     engine = MemoryEngine()
     engine.system_put(b"bucket:x", b'{"space":3,"truncate_before":7,"properties":{"n":2}}')
-    here = BucketRegistry(engine)
-    assert (here.get(b"x").flushed_at, here.get(b"x").properties.n) == (7, 2)
+    local = BucketRegistry(engine)
+    assert (local.get(b"x").flushed_at, local.get(b"x").properties.n) == (7, 2)
     other = registry(("write", b"x", 0))
-    other.merge(here.export())
-    here.merge(other.export())
-    assert here.get(b"x").properties.n == other.get(b"x").properties.n == 2
+    other.merge(local.export())
+    local.merge(other.export())
+    assert local.get(b"x").properties.n == other.get(b"x").properties.n == 2
 
 
 def test_buckets_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that makes up names must not fill the memory of every node."""
     monkeypatch.setattr(buckets, "BUCKETS_MAX", 3)
-    here = registry(*[("write", bytes([number]), 0) for number in range(3)])
-    here.for_write(b"\x00")
-    for act in (here.for_write, lambda name: here.set_properties(name, BucketProperties())):
+    local = registry(*[("write", bytes([number]), 0) for number in range(3)])
+    local.for_write(b"\x00")
+    for act in (local.for_write, lambda name: local.set_properties(name, BucketProperties())):
         with pytest.raises(LimitReached, match="3 buckets"):
             act(b"x")
-    # Another node let it in: its data is taken.
-    assert here.for_merge(b"x").stored
-    there = registry(("write", b"p", 0), ("write", b"q", 0), ("write", b"r", 0))
+    # Another node has admitted this bucket, so its data is accepted.
+    assert local.for_merge(b"x").stored
+    remote = registry(("write", b"p", 0), ("write", b"q", 0), ("write", b"r", 0))
     with pytest.raises(ProtocolError, match="more than 6"):
-        here.merge(there.export())
-    assert len(here.names()) == 4
+        local.merge(remote.export())
+    assert len(local.names()) == 4
 
 
 @pytest.mark.parametrize(
@@ -272,24 +284,24 @@ def test_buckets_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         msgspec.msgpack.encode([(b"ok", 0, 0, BucketProperties()), (b"x", 0, 0, BucketProperties(n=99))]),
     ],
 )
-def test_what_is_no_list_of_buckets_changes_nothing(data: bytes) -> None:
-    """Bytes of a peer are checked whole before any of them counts."""
-    here = registry(("write", b"a", 0))
+def test_malformed_bucket_list_changes_nothing(data: bytes) -> None:
+    """A peer's message is validated completely before any of it is applied."""
+    local = registry(("write", b"a", 0))
     with pytest.raises(ProtocolError):
-        here.merge(data)
-    assert here.names() == [b"a"]
+        local.merge(data)
+    assert local.names() == [b"a"]
 
 
 def test_properties_out_of_range_are_refused() -> None:
-    """Before anything is recorded, not after."""
-    here = registry()
+    """The check comes before anything is persisted."""
+    local = registry()
     with pytest.raises(InvalidRequest):
-        here.set_properties(b"x", BucketProperties(n=2, r=3))
-    assert here.names() == []
+        local.set_properties(b"x", BucketProperties(n=2, r=3))
+    assert local.names() == []
 
 
-def test_without_room_a_merge_changes_nothing_in_memory() -> None:
-    """What the disk does not have must not be in force until the next restart and then be gone."""
+def test_merge_on_a_full_disk_changes_nothing_in_memory() -> None:
+    """Otherwise a change would be in force until the next restart, and then vanish."""
 
     class Full(MemoryEngine):
         full = False
@@ -300,24 +312,25 @@ def test_without_room_a_merge_changes_nothing_in_memory() -> None:
             return super().system_put(name, value)
 
     engine = Full()
-    here = BucketRegistry(engine)
-    here.for_write(b"x")
-    before = here.digest()
+    local = BucketRegistry(engine)
+    local.for_write(b"x")
+    before = local.digest()
     engine.full = True
     for act in (("set", b"x", 5), ("flush", b"x", 5), ("write", b"y", 0)):
         with pytest.raises(StorageFull):
-            here.merge(registry(act).export())
-    assert here.digest() == before
-    assert (here.get(b"x").flushed_at, here.get(b"x").properties) == (0, BucketProperties())
+            local.merge(registry(act).export())
+    assert local.digest() == before
+    assert (local.get(b"x").flushed_at, local.get(b"x").properties) == (0, BucketProperties())
     engine.full = False
-    assert here.merge(registry(("set", b"x", 5)).export())
+    assert local.merge(registry(("set", b"x", 5)).export())
 
 
 @ENGINES
-def test_a_start_after_a_truncation_looks_at_one_record_of_what_it_hid(
+def test_start_after_a_truncation_only_samples_the_retired_space(
     open_engine: Callable[[], Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It walked through all keys of all buckets, at every start until compaction had dropped the last one."""
+    """Regression: every start scanned all keys of all buckets, until compaction had dropped the last hidden
+    one."""
     engine = open_engine()
     first = BucketRegistry(engine)
     for bucket in (b"0", b"1", b"2"):
@@ -334,8 +347,8 @@ def test_a_start_after_a_truncation_looks_at_one_record_of_what_it_hid(
         return found
 
     monkeypatch.setattr(engine, "scan", scan)
-    again = BucketRegistry(engine)
-    assert [again.get(name).space for name in (b"0", b"1", b"2")] == [1, 4, 3]
+    restarted = BucketRegistry(engine)
+    assert [restarted.get(name).space for name in (b"0", b"1", b"2")] == [1, 4, 3]
     assert [engine.count(space) for space in (1, 2, 3, 4)] == [600, 0, 600, 1]
     assert len(looked_at) <= 8
 
@@ -344,8 +357,8 @@ def engine_value(engine: Engine, name: bytes) -> bytes:
     return dict(engine.system_items())[name]
 
 
-def test_buckets_of_one_kind_are_told_by_the_first_one() -> None:
-    """Operators read its name for all of them."""
+def test_buckets_with_equal_properties_are_represented_by_the_first() -> None:
+    """Operators see its name for the whole group."""
     registry = BucketRegistry(MemoryEngine())
     for name in (b"0", b"1", b"strict", b"2"):
         registry.for_write(name)
@@ -355,7 +368,7 @@ def test_buckets_of_one_kind_are_told_by_the_first_one() -> None:
     assert [count_like(registry, name) for name in (b"0", b"strict", b"new")] == [2, 0, 2]
 
 
-def test_a_copy_of_a_bucket_has_all_of_its_facts() -> None:
+def test_copy_of_a_bucket_has_all_of_its_attributes() -> None:
     bucket = Bucket(b"b", 1, 2, BucketProperties(n=5, lww=True, ttl_ms=9), True, None)
     names = [name for name in dir(bucket) if name[0] != "_" and not callable(getattr(bucket, name))]
     for name in set(names) - {"n", "lww", "ttl_ms", "evicts"}:

@@ -42,7 +42,7 @@ def resolvers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]
 
 
 async def change(nodes: Nodes, **changes: object) -> Any:
-    """Change database 0, and wait until all nodes know; the properties, or the error."""
+    """Change database 0 and wait until all nodes know. Return the properties, or the error."""
     reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", json.dumps(changes))
     await nodes.wait_until(
         lambda: len({life.node.buckets.get(b"0").properties for life in nodes.lives.values()}) == 1,
@@ -52,7 +52,7 @@ async def change(nodes: Nodes, **changes: object) -> Any:
 
 
 async def put_siblings(client: Caller, key: str, *values: str) -> None:
-    """Write values beside each other, the newest last."""
+    """Write the values as concurrent siblings, the newest last."""
     for value in values:
         assert not isinstance(await client("SADIK.PUT", key, "", value), Error)
 
@@ -108,7 +108,7 @@ def test_commands_see_the_resolved_value(way: str, resolver: str, values: Any, c
     run(scenario())
 
 
-def test_both_sides_of_a_split_show_in_one_value_before_any_repair() -> None:
+def test_both_sides_of_a_network_partition_resolve_to_one_value_before_any_repair() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="cart")
@@ -139,7 +139,7 @@ def test_other_buckets_of_a_batch_keep_the_newest_value() -> None:
     run(scenario())
 
 
-def test_resolver_is_not_asked_without_siblings_of_a_string() -> None:
+def test_resolver_is_called_only_for_siblings_of_a_string() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="raising")
@@ -206,10 +206,10 @@ def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> Non
         ("elsewhere", "unknown resolver 'elsewhere'; available: cart"),
     ],
 )
-def test_failure_is_told_and_loses_nothing(resolver: str, reason: str, caplog: Any) -> None:
+def test_resolver_failure_is_reported_and_loses_nothing(resolver: str, reason: str, caplog: Any) -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
-            # As from a node that has the resolver.
+            # As if the property came from a node that has the resolver installed.
             nodes.node("n1").buckets.set_properties(b"0", BucketProperties(resolver=resolver))
             assert (await change(nodes, siblings_max=9))["resolver"] == resolver
             client = nodes.caller("n2")
