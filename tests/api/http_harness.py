@@ -33,7 +33,7 @@ HOST_HEADER = b"Host: localhost\r\n"
 
 @dataclass
 class Answer:
-    """One response: headers by lower-case name, the last of a repeated one."""
+    """One response. Header names are lower case, and the last of a repeated header wins."""
 
     status: int
     headers: dict[str, str]
@@ -85,7 +85,7 @@ class Client:
         return answer
 
     async def closed(self) -> bool:
-        """Wait for the end of the connection; True when nothing came before it."""
+        """Wait for the connection to close; True if no more bytes arrived before that."""
         try:
             return await asyncio.wait_for(self.reader.read(), WAIT_S) == b""
         except ConnectionError:
@@ -127,9 +127,9 @@ class Harness:
         return await (await self.connect()).request(method, target, headers, body)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Let the loop turn until the condition holds."""
+        """Run the event loop until the condition holds."""
         async with asyncio.timeout(WAIT_S):
-            # What is waited for is server state without an event of its own.
+            # Polls, because the server state has no event to wait on.
             while not condition():  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
@@ -140,9 +140,9 @@ class Harness:
 
 @asynccontextmanager
 async def serving(limits: HttpLimits | None = None, secret: bytes | None = None) -> AsyncIterator[Harness]:
-    """A server on a free port; at the end it must stop in good order, with nothing held."""
+    """A server on a free port. On exit it must stop cleanly, with all memory released."""
     coordinator, cluster, commands = FakeCoordinator(), FakeAdministration(), FakeCommands()
-    known = logins(secret)
+    user_logins = logins(secret)
     registry = Registry(process=False)
     config = NodeConfig(secret=secret, http=HttpConfig(listen=Address("127.0.0.1", 0)))
     backups = fake_backups(cluster)
@@ -157,10 +157,10 @@ async def serving(limits: HttpLimits | None = None, secret: bytes | None = None)
         overview=SimpleNamespace(shared=cluster.overview, history=SimpleNamespace(document=cluster.history)),
         backups=backups,
         tracer=Tracer("n1", "default", SystemClock(), SystemEntropy()),
-        logins=known,
+        logins=user_logins,
     )
     port = (await server.start()).port
-    harness = Harness(coordinator, cluster, commands, backups, server, registry, port, known)
+    harness = Harness(coordinator, cluster, commands, backups, server, registry, port, user_logins)
     try:
         yield harness
     finally:
@@ -177,16 +177,16 @@ def run(
     secret: bytes | None = None,
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
 ) -> None:
-    """Run one test against a server; whatever the loop reports as unhandled fails it."""
+    """Run one test against a server; any unhandled exception in the event loop fails it."""
     unhandled: list[dict[str, Any]] = []
 
-    async def whole() -> None:
+    async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
         async with serving(limits, secret) as harness:
             await test(harness)
 
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        runner.run(whole())
+        runner.run(main())
     assert unhandled == []
 
 

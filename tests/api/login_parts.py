@@ -1,4 +1,4 @@
-"""``Logins`` for tests: passwords are hashed at once, and nobody is made to wait."""
+"""``Logins`` for tests: passwords are hashed synchronously, and login delays are skipped."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ def logins(
     pauses: list[float] | None = None,
     old_secret: bytes | None = None,
 ) -> Logins:
-    """Those of a node, or of one that has nothing but users.
+    """The logins of a node, or of a bare user registry.
 
     Args:
-        pauses: Gets the seconds for which somebody would have waited.
+        pauses: Collects the delays, in seconds, that would have been imposed.
     """
     users = UserRegistry(MemoryEngine()) if node is None else node.users
 
@@ -42,7 +42,8 @@ def logins(
         durable=durable if node is None else node.sync.durable,
         changing=(lambda table, key: nullcontext()) if node is None else node.members.changing,
         clock=clock or SystemClock(),
-        # Nodes with one seed would all draw the same passwords and tokens; each run has its own actor.
+        # Seeded by the actor id, which differs per run: a shared seed would give all nodes the same passwords
+        # and tokens.
         entropy=SeededEntropy(1 if node is None else node.store.actor),
         compute=_at_once,
         registry=Registry(process=False),

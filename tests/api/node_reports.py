@@ -20,21 +20,21 @@ from tests.node.cluster import Cluster
 
 OPENAPI = Checker(json.loads(json.dumps(openapi.document(HttpLimits()))))
 Samples = dict[tuple[str, ...], float]
-"""Values by name and label values, these in the order of their names."""
+"""Values by metric name and label values, the latter sorted by label name."""
 
 
 def overview_of(
     nodes: Cluster, name: str, requests: HistogramChild | None = None, disk: Disk | None = None
 ) -> OverviewService:
     """A started overview service of one node."""
-    made = OverviewService(
+    service = OverviewService(
         nodes.node(name),
         clock=nodes.lives[name].clock,
         requests=lambda: [requests or HistogramChild(SECONDS)],
         disk=lambda: disk,
     )
-    made.start()
-    return made
+    service.start()
+    return service
 
 
 def by_name(document: dict[str, Any]) -> dict[str, dict[str, Any]]:
@@ -44,13 +44,14 @@ def by_name(document: dict[str, Any]) -> dict[str, dict[str, Any]]:
 
 
 def scraped(nodes: Cluster, name: str = "n1") -> Samples:
-    """All figures of a node but the coordinator's own counters, which are declared where it is made."""
+    """All metrics of a node, except the coordinator's own counters, which are registered where it is
+    built."""
     registry = Registry(process=False)
     export_node(registry, nodes.node(name))
-    found = {
+    samples = {
         (sample.name, *(value for _, value in sorted(sample.labels.items()))): sample.value
         for family in parse_text(expose(registry, "")[0].decode())
         for sample in family.samples
     }
-    assert found["sadik_scrape_errors_total",] == 0
-    return found
+    assert samples["sadik_scrape_errors_total",] == 0
+    return samples

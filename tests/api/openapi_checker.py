@@ -1,6 +1,6 @@
-"""A small judge of answers by an OpenAPI document: the part of JSON Schema that it uses, and no more.
+"""A minimal validator of responses against an OpenAPI document, for the subset of JSON Schema that it uses.
 
-A keyword it does not know fails the test, so that the document cannot outgrow it in silence.
+An unknown keyword fails the test, so that the document cannot silently outgrow the validator.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NOTES = {"description", "contentEncoding", "default"}
 
 
 class Checker:
-    """Holds a document and judges values and answers by it."""
+    """Validates values and responses against one document."""
 
     def __init__(self, document: Json) -> None:
         self.document = document
@@ -32,10 +32,10 @@ class Checker:
     def resolve(self, node: Json) -> Json:
         """The node itself, or what its ``$ref`` points to."""
         while "$ref" in node:
-            found: Any = self.document
+            target: Any = self.document
             for name in node["$ref"].removeprefix("#/").split("/"):
-                found = found[name]
-            node = found
+                target = target[name]
+            node = target
         return node
 
     def references(self) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Small random scripts: functions of all libraries and commands, with arguments that mostly fit."""
+"""Small random Lua scripts that call library functions and commands, with mostly valid arguments."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ end
 
 
 class RandomScripts:
-    """Draws the same scripts for the same seed."""
+    """Generates the same scripts for the same seed."""
 
     def __init__(self, seed: int) -> None:
         self._draw = random.Random(seed)
@@ -62,12 +62,12 @@ class RandomScripts:
         self._commands = COMMANDS.strip().replace("\n", "|").split("|")
 
     def of_functions(self) -> str:
-        """A few results of functions, as they are, as text, or by their type."""
+        """A script that returns a few function results: unchanged, as text, or as their type."""
         shown = ["{0}", "tostring({0})", "type({0})"]
         return self._script([self._call(self._draw.choice(self._functions)) for _ in range(3)], shown)
 
     def of_commands(self) -> str:
-        """Replies of commands that work on what those before them have left."""
+        """A script that returns the replies of commands, each working on the data that earlier ones left."""
         calls = []
         for _ in range(self._draw.randrange(3, 12)):
             chosen = self._draw.choice(self._commands)
@@ -79,12 +79,12 @@ class RandomScripts:
     def _script(self, results: list[str], shown: list[str]) -> str:
         names = [f"v{number}" for number in range(len(results))]
         lines = [f"local {name} = {result}" for name, result in zip(names, results, strict=True)]
-        found = ", ".join(self._draw.choice(shown).format(name) for name in names)
-        return "\n".join([*lines, f"return {{{found}}}"])
+        returned = ", ".join(self._draw.choice(shown).format(name) for name in names)
+        return "\n".join([*lines, f"return {{{returned}}}"])
 
     def _call(self, pattern: str) -> str:
         name, *kinds = pattern.split()
-        # A table as an error ends Redis 7.0.
+        # Raising a table as an error crashes Redis 7.0.
         odd = 0 if name == "error" else 0.05
         arguments = [self._value() if self._draw.random() < odd else self._argument(kind) for kind in kinds]
         return f"{name}({', '.join(arguments)})"

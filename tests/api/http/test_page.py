@@ -1,4 +1,4 @@
-"""The start page: the dashboard for browsers, and commands that work for terminals."""
+"""The start page: the dashboard for browsers, and working example commands for terminals."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from tests.api.http_harness import Harness, run
 
 
 def test_browser_gets_the_dashboard_without_data_or_secret() -> None:
-    """Its script asks for both. Nothing runs that is not a file of the package, and nothing comes from
-    elsewhere.
-    """
+    """The dashboard's script fetches the data and asks for the secret. Only files of the package run, and
+    nothing is loaded from other origins."""
 
     async def test(http: Harness) -> None:
         http.coordinator.facts = {"node_id": "n1-of-somebody"}
@@ -22,10 +21,10 @@ def test_browser_gets_the_dashboard_without_data_or_secret() -> None:
         assert b"somebody" not in answer.body
         links = re.findall(rb'(?:src|href)="(dashboard/[^"]+)"', answer.body)
         assert len(links) >= 3
-        # Every script that a script imports is there, too.
-        wanted, seen = [link.decode() for link in links], set()
-        while wanted:
-            name = wanted.pop()
+        # Every script that another script imports is served, too.
+        pending, seen = [link.decode() for link in links], set()
+        while pending:
+            name = pending.pop()
             if name in seen:
                 continue
             seen.add(name)
@@ -35,8 +34,8 @@ def test_browser_gets_the_dashboard_without_data_or_secret() -> None:
                 assert file.headers[header] == answer.headers[header]
             assert b"http://" not in file.body.replace(b"http://www.w3.org/", b"")
             assert b"https://" not in file.body
-            wanted += [
-                f"dashboard/{found.decode()}" for found in re.findall(rb'from "\./([^"]+)"', file.body)
+            pending += [
+                f"dashboard/{imported.decode()}" for imported in re.findall(rb'from "\./([^"]+)"', file.body)
             ]
             again = await http.request("GET", f"/{name}", {"If-None-Match": file.headers["etag"]})
             assert (again.status, again.body) == (304, b"")
@@ -52,7 +51,7 @@ def test_browser_gets_the_dashboard_without_data_or_secret() -> None:
 
 
 def test_terminal_gets_text_with_commands_that_work() -> None:
-    """``curl`` without a path is how many people first meet a node."""
+    """``curl`` without a path is many people's first request to a node."""
 
     async def test(http: Harness) -> None:
         http.coordinator.facts = {"node_id": "a\x1b[2Jb"}
@@ -64,7 +63,7 @@ def test_terminal_gets_text_with_commands_that_work() -> None:
         assert "node_id: a?[2Jb" in lines
         for path in (line.strip() for line in lines if line.startswith("  /")):
             assert (await http.request("GET", path)).status == 200
-        strange = await http.request("GET", "/", {"Host": "a;rm -rf"})
-        assert b"rm -rf" not in strange.body
+        bad_host = await http.request("GET", "/", {"Host": "a;rm -rf"})
+        assert b"rm -rf" not in bad_host.body
 
     run(test)

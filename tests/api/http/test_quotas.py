@@ -1,4 +1,4 @@
-"""Limits of users and buckets over HTTP, with a real node whose clock stands still."""
+"""Quotas of users and buckets over HTTP, on a real node with a frozen clock."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SECRET = b"the secret of the nodes"
 
 
 class Web:
-    """One client, and what its node knows of limits."""
+    """One client, and its node's quotas."""
 
     def __init__(self, world: World, quotas: Quotas, port: int) -> None:
         self.world = world
@@ -42,13 +42,13 @@ class Web:
         return answer
 
     async def limit(self, bucket: str, **limits: int | None) -> Answer:
-        """Set limits of a bucket; they count at once."""
+        """Set a bucket's limits, which take effect at once."""
         answer = await self.ask("PUT", f"/v1/buckets/{bucket}", limits)
         self.quotas.exchange()
         return answer
 
 
-def run(story: Callable[[Web], Awaitable[None]]) -> None:
+def run(scenario: Callable[[Web], Awaitable[None]]) -> None:
     @asynccontextmanager
     async def serving() -> AsyncIterator[Web]:
         config = configuration(secret=SECRET, http=HttpConfig(listen=Address("127.0.0.1", 0)))
@@ -67,14 +67,14 @@ def run(story: Callable[[Web], Awaitable[None]]) -> None:
             yield Web(world, quotas, address.port)
             await server.stop(1)
 
-    async def whole() -> None:
+    async def main() -> None:
         async with serving() as web:
-            await story(web)
+            await scenario(web)
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
-def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
+def test_requests_beyond_the_rate_limit_get_429_with_retry_after() -> None:
     async def scenario(web: Web) -> None:
         assert (await web.limit("b", requests_per_second=5)).json()["requests_per_second"] == 5
         answers = [await web.ask("PUT", f"/v1/kv/b/{number}", body=b"v") for number in range(7)]
@@ -86,7 +86,7 @@ def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
         assert document["retry_after_ms"] == 200
         assert document["detail"] == "bucket 'b' may make 5 requests per second; try again in 200 ms"
         assert (await web.ask("GET", "/v1/kv/b/6")).status == 429
-        # Facts and other buckets are not concerned.
+        # Bucket properties and other buckets are not affected.
         assert (await web.ask("GET", "/v1/buckets/b")).status == 200
         assert (await web.ask("GET", "/v1/kv/other/6")).status == 404
         web.world.clock.now_ms += 1000
@@ -104,9 +104,7 @@ def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
         ("/v1/counters/b/c", {"add": 7}, None, 1),
     ],
 )
-def test_what_is_posted_counts_by_its_elements(
-    target: str, document: Any, body: bytes | None, counted: int
-) -> None:
+def test_post_is_charged_per_element(target: str, document: Any, body: bytes | None, counted: int) -> None:
     async def scenario(web: Web) -> None:
         await web.limit("b", requests_per_second=10)
         allowance = web.quotas.allowance("default", b"b")
@@ -117,7 +115,7 @@ def test_what_is_posted_counts_by_its_elements(
     run(scenario)
 
 
-def test_a_full_bucket_refuses_what_may_grow() -> None:
+def test_full_bucket_refuses_writes_that_may_grow_it() -> None:
     async def scenario(web: Web) -> None:
         await web.limit("b", bytes_max=1000)
         assert (await web.ask("PUT", "/v1/kv/b/big", body=bytes(2000))).status == 204
@@ -134,7 +132,7 @@ def test_a_full_bucket_refuses_what_may_grow() -> None:
         assert (await web.ask("GET", "/v1/kv/b/big")).status == 200
         shown = (await web.ask("GET", "/v1/buckets/b")).json()
         assert shown["use"]["bytes"] >= 2000
-        # What was read can be written back: its use counts nothing.
+        # The document that was read can be written back: its ``use`` field is ignored.
         assert (await web.limit("b", **{**shown, "bytes_max": None})).status == 200
         assert "bytes_max" not in (await web.ask("GET", "/v1/buckets/b")).json()
         assert (await web.ask("PUT", "/v1/kv/b/more", body=b"v")).status == 204
@@ -144,8 +142,8 @@ def test_a_full_bucket_refuses_what_may_grow() -> None:
 
 def test_a_user_has_limits_of_its_own() -> None:
     async def scenario(web: Web) -> None:
-        order = {"action": "add", "name": "ann", "write": ["*"], "new_token": True, "password": "long enough"}
-        added = await web.ask("POST", "/v1/users", {**order, "requests_per_second": 3, "bytes_max": 1 << 40})
+        user = {"action": "add", "name": "ann", "write": ["*"], "new_token": True, "password": "long enough"}
+        added = await web.ask("POST", "/v1/users", {**user, "requests_per_second": 3, "bytes_max": 1 << 40})
         assert (added.json()["requests_per_second"], added.json()["bytes_max"]) == (3, 1 << 40)
         web.quotas.exchange()
         web.credentials = added.json()["token"]

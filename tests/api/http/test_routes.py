@@ -1,4 +1,4 @@
-"""Everything beside single values: listings, bucket properties, state, metrics, who may ask."""
+"""Routes other than those of single values: listings, bucket properties, status, metrics, authentication."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ READABLE = ["/", "/health", "/ready", "/metrics", "/openapi.json", "/v1/status",
 
 
 def test_keys_are_listed_in_pages_to_the_end() -> None:
-    """Each key once; the cursor of one page opens the next, and the last has none."""
+    """Each key appears once; each page has the cursor of the next, and the last has none."""
 
     async def test(http: Harness) -> None:
         client = await http.connect()
@@ -23,15 +23,15 @@ def test_keys_are_listed_in_pages_to_the_end() -> None:
         for key in keys:
             target = b"/v1/kv/b/" + key.replace(b"\xff", b"%FF")
             assert (await client.request("PUT", target, {}, b"")).status == 204
-        found: list[bytes] = []
+        listed: list[bytes] = []
         sizes = []
         cursor: str | None = ""
         while cursor is not None:
             page = (await client.request("GET", f"/v1/kv/b?count=130&cursor={cursor or 0}")).json()
-            found += map(unquote_to_bytes, page["keys"])
+            listed += map(unquote_to_bytes, page["keys"])
             sizes.append(len(page["keys"]))
             cursor = page["cursor"]
-        assert found == keys
+        assert listed == keys
         assert sizes == [130, 130, 40]
 
     run(test)
@@ -42,7 +42,7 @@ def test_keys_are_listed_in_pages_to_the_end() -> None:
     ["count=0", "count=1001", "count=x", "count=1&count=1", "cursor=-1", "cursor=", "page=2", "cursor=%zz"],
 )
 def test_bad_listings_are_refused(query: str) -> None:
-    """A cursor is what a page gave, a count is 1 to 1000."""
+    """A cursor must come from a page, and a count must be 1 to 1000."""
 
     async def test(http: Harness) -> None:
         answer = await http.request("GET", f"/v1/kv/b?{query}")
@@ -52,7 +52,7 @@ def test_bad_listings_are_refused(query: str) -> None:
 
 
 def test_bucket_properties_are_replaced_as_a_whole() -> None:
-    """Properties that a PUT leaves out take their defaults, so the document is complete."""
+    """Properties that a PUT omits revert to their defaults."""
 
     async def test(http: Harness) -> None:
         defaults = (await http.request("GET", "/v1/buckets/a%2Fb")).json()
@@ -68,8 +68,8 @@ def test_bucket_properties_are_replaced_as_a_whole() -> None:
     run(test)
 
 
-def test_properties_are_changed_one_by_one() -> None:
-    """A PATCH leaves alone what it does not name, and null takes a property back."""
+def test_patch_changes_individual_properties() -> None:
+    """PATCH keeps the properties that it omits, and null resets a property."""
 
     async def test(http: Harness) -> None:
         async def change(document: bytes) -> dict[str, object]:
@@ -106,8 +106,8 @@ def test_bad_properties_change_nothing(method: str, document: bytes) -> None:
     run(test)
 
 
-def test_state_is_shown() -> None:
-    """Status and layout are what the node says of itself."""
+def test_status_and_layout_are_served() -> None:
+    """Both documents are passed through as the node reports them."""
 
     async def test(http: Harness) -> None:
         assert (await http.request("GET", "/v1/status")).json() == http.coordinator.facts
@@ -116,8 +116,8 @@ def test_state_is_shown() -> None:
     run(test)
 
 
-def test_a_starting_node_lives_but_serves_no_data() -> None:
-    """Health is for who restarts processes, ready for who sends requests."""
+def test_starting_node_is_live_but_not_ready() -> None:
+    """``/health`` is for process supervisors, ``/ready`` for whatever routes requests."""
 
     async def test(http: Harness) -> None:
         http.coordinator.is_ready = False
@@ -147,7 +147,7 @@ def test_a_starting_node_lives_but_serves_no_data() -> None:
         ("/v1/kv/b/", 400, "to list keys, omit the trailing slash"),
     ],
 )
-def test_wrong_path_names_a_right_one(target: str, status: int, hint: str) -> None:
+def test_wrong_path_gets_a_hint(target: str, status: int, hint: str) -> None:
     async def test(http: Harness) -> None:
         answer = await http.request("GET", target)
         assert answer.status == status
@@ -157,8 +157,7 @@ def test_wrong_path_names_a_right_one(target: str, status: int, hint: str) -> No
 
 
 @pytest.mark.parametrize("route", list(Route))
-def test_other_methods_are_refused_with_what_is_allowed(route: Route) -> None:
-    """405 says which methods there are."""
+def test_unsupported_method_gets_405_with_an_allow_header(route: Route) -> None:
 
     async def test(http: Harness) -> None:
         target = route.template.replace("{bucket}", "b").replace("{key}", "k")
@@ -205,8 +204,8 @@ def credentials() -> list[tuple[str | None, int]]:
 
 
 @pytest.mark.parametrize(("authorization", "status"), credentials())
-def test_secret_is_wanted_in_either_scheme(authorization: str | None, status: int) -> None:
-    """Nothing but the whole secret opens the node."""
+def test_secret_is_accepted_as_bearer_token_or_basic_password(authorization: str | None, status: int) -> None:
+    """Only the complete secret authenticates."""
 
     async def test(http: Harness) -> None:
         headers = {} if authorization is None else {"Authorization": authorization}
@@ -219,8 +218,8 @@ def test_secret_is_wanted_in_either_scheme(authorization: str | None, status: in
     run(test, secret=SECRET)
 
 
-def test_only_health_and_ready_are_open() -> None:
-    """Metrics and the page tell about the data, so they want the secret too, as writes do."""
+def test_only_health_and_ready_need_no_authentication() -> None:
+    """Metrics and the start page reveal information about the data, so they need the secret, as writes do."""
 
     async def test(http: Harness) -> None:
         opened = [target for target in READABLE if (await http.request("GET", target)).status == 200]

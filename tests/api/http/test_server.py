@@ -1,4 +1,4 @@
-"""The end of a server: requests in progress finish, within a time."""
+"""Graceful shutdown: requests in flight finish, within a grace period."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.api.http_harness import HOST_HEADER, Harness, run
 
 
 def test_stop_lets_requests_in_progress_finish() -> None:
-    """New connections are refused, idle ones closed, and who waits for an answer gets it."""
+    """New connections are refused, idle ones are closed, and a waiting client gets its response."""
 
     async def test(http: Harness) -> None:
         http.coordinator.gate = asyncio.Event()
@@ -30,8 +30,8 @@ def test_stop_lets_requests_in_progress_finish() -> None:
     run(test)
 
 
-def test_stop_does_not_wait_longer_than_its_grace() -> None:
-    """A request that never ends is given up."""
+def test_stop_does_not_wait_longer_than_its_grace_period() -> None:
+    """A request that never finishes is abandoned."""
 
     async def test(http: Harness) -> None:
         http.coordinator.gate = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Draws buckets and a user's rights, and finds the marks of buckets in any bytes."""
+"""Generates random buckets and user permissions, and finds the buckets' marker strings in any bytes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KINDS = [
     {"n": 1},
     {"n": 2, "updates": "one"},
 ]
-"""The properties of buckets. The last two lose a quorum by a stop, and get a warning in a plan."""
+"""Bucket properties. The last two lose their quorum if a node stops, and cause a warning in a plan."""
 
 Grants = dict[str, list[str]]
 """The patterns of ``read``, ``write`` and ``admin``."""
@@ -24,7 +24,8 @@ Grants = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Bucket:
-    """A bucket whose names and values have a mark. Its own name is a mark, too, unless it is a number."""
+    """A bucket whose keys and values contain a marker. Its own name is a marker, too, unless it is a
+    number."""
 
     name: str
     number: int
@@ -36,19 +37,19 @@ class Bucket:
 
 
 def draw_buckets(rng: random.Random) -> list[Bucket]:
-    """Each kind once. Names begin alike, and one is the beginning of another."""
+    """One bucket of each kind. The names share prefixes, and one is a prefix of another."""
     names = ["0", "1", "shop-first", "shop-first-too", "shed-second", "mill-third"]
     rng.shuffle(names)
     return [Bucket(name, number, kind) for number, (name, kind) in enumerate(zip(names, KINDS, strict=True))]
 
 
 def may_read(grants: Grants, bucket: Bucket) -> bool:
-    """The rule of the manual, without the code that decides."""
+    """The rule as the manual states it, independent of the product's permission check."""
     return any(fnmatchcase(bucket.name, pattern) for patterns in grants.values() for pattern in patterns)
 
 
 def draw_grants(rng: random.Random, buckets: list[Bucket]) -> Grants:
-    """The user administers one bucket, and may have any rights on others. Some bucket stays closed."""
+    """The user administers one bucket and has random permissions on others; at least one stays unreadable."""
     patterns = [
         *(bucket.name for bucket in buckets),
         "s*",

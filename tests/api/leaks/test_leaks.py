@@ -1,7 +1,8 @@
-"""No name or value leaves a node for a user who may not read it, by any command, message or route.
+"""No key or value leaks to a user who may not read it, through any command, message or route.
 
-An owner fills buckets with marked names and values. A user with drawn rights listens in each bucket, and
-tries each command and route. Then the user loses its rights, and the owner works again with new marks.
+An owner fills buckets with marked keys and values. A user with random permissions listens in each bucket, and
+tries every command and route. Then the user's permissions are revoked, and the owner repeats its workload
+with new markers.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ OWNER, USER = ("default", SECRET), ("ann", PASSWORD)
 JSON = {"Content-Type": "application/json"}
 
 
-class Line:
-    """A connection that keeps all the bytes that it gets."""
+class RecordingConnection:
+    """A connection that records all bytes that it receives."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.received = bytearray()
@@ -69,11 +70,11 @@ async def pass_s(seconds: float) -> None:
     await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=seconds)
 
 
-class Story:
+class Scenario:
     """One owner and one user on a cluster.
 
     Attributes:
-        seen: The bytes that the user has got, by the way, and by the buckets that its request has named.
+        seen: The bytes that the user received, by channel and by the buckets that its request named.
     """
 
     def __init__(self, cluster: SimCluster, rng: random.Random) -> None:
@@ -81,20 +82,22 @@ class Story:
         self.hosts = [node.host for node in cluster.nodes.values()]
         self.buckets = draw_buckets(rng)
         self.seen: dict[tuple[str, tuple[str, ...]], list[bytes | bytearray]] = defaultdict(list)
-        self._lines: list[Line] = []
+        self._lines: list[RecordingConnection] = []
         self._waits: list[asyncio.Task[None]] = []
 
-    async def connect(self, login: tuple[str, str], bucket: str = "", host: str = "") -> Line:
-        """The login names the bucket, or a command does."""
-        line = Line(*await asyncio.open_connection(host or self.rng.choice(self.hosts), RESP_PORT))
-        self._lines.append(line)
+    async def connect(self, login: tuple[str, str], bucket: str = "", host: str = "") -> RecordingConnection:
+        """The bucket is selected either in the login name or with SADIK.USE."""
+        connection = RecordingConnection(
+            *await asyncio.open_connection(host or self.rng.choice(self.hosts), RESP_PORT)
+        )
+        self._lines.append(connection)
         name, password = login
         if bucket and self.rng.random() < 0.5:
-            await line.ask([["AUTH", name, password], ["SADIK.USE", bucket]])
+            await connection.ask([["AUTH", name, password], ["SADIK.USE", bucket]])
         else:
-            await line.ask([["AUTH", f"{name}~{bucket}" if bucket else name, password]])
-        assert line.received.startswith(b"+OK"), line.received
-        return line
+            await connection.ask([["AUTH", f"{name}~{bucket}" if bucket else name, password]])
+        assert connection.received.startswith(b"+OK"), connection.received
+        return connection
 
     async def request(
         self, login: tuple[str, str], method: str, target: str, document: object = None
@@ -108,14 +111,14 @@ class Story:
             client.writer.close()
 
     async def order(self, method: str, target: str, document: object) -> None:
-        """An operator's change, which all nodes know afterwards."""
+        """Make a change as the operator, and wait until it has reached all nodes."""
         answer = await self.request(OWNER, method, target, document)
         assert answer.status < 300, answer.body
         await pass_s(0.5)
 
     async def end(self) -> None:
         await asyncio.gather(*self._waits)
-        await asyncio.gather(*(line.close() for line in self._lines))
+        await asyncio.gather(*(connection.close() for connection in self._lines))
 
     # The owner.
 
@@ -131,12 +134,12 @@ class Story:
 
     async def work(self, buckets: Sequence[Bucket], age: int) -> None:
         for here in buckets:
-            line = await self.connect(OWNER, here.name)
-            await line.ask(commands("CLIENT SETNAME {mark}" + ways.WORK, mark=here.mark(age)))
+            connection = await self.connect(OWNER, here.name)
+            await connection.ask(commands("CLIENT SETNAME {mark}" + ways.WORK, mark=here.mark(age)))
             for there in [bucket for bucket in self.buckets if bucket is not here]:
                 text = ways.VISITS + ways.COPIES * (there.name.isdigit() and here.name.isdigit())
-                await line.ask(commands(text, here=here.name, there=there.name, mark=there.mark(age)))
-            line.send([["SUBSCRIBE", here.mark(age)]])
+                await connection.ask(commands(text, here=here.name, there=there.name, mark=there.mark(age)))
+            connection.send([["SUBSCRIBE", here.mark(age)]])
         await pass_s(0.5)
 
     # The user.
@@ -144,14 +147,14 @@ class Story:
     async def listen(self, buckets: Sequence[Bucket]) -> None:
         for bucket in buckets:
             for way, text in ways.LISTENERS.items():
-                line = await self.connect(USER, bucket.name)
-                self.seen[way, (bucket.name,)].append(line.received)
-                line.send(commands(text))
-            # The operator has begun to listen on this connection, and the user takes it over.
-            line = await self.connect(OWNER, bucket.name)
-            await line.ask(commands("HELLO 3 | PSUBSCRIBE * | CLIENT TRACKING ON BCAST"))
-            await line.ask([["AUTH", *USER]])
-            self.seen["a second login", (bucket.name,)].append(line.received)
+                connection = await self.connect(USER, bucket.name)
+                self.seen[way, (bucket.name,)].append(connection.received)
+                connection.send(commands(text))
+            # The operator subscribes on this connection, and then the user authenticates on it.
+            connection = await self.connect(OWNER, bucket.name)
+            await connection.ask(commands("HELLO 3 | PSUBSCRIBE * | CLIENT TRACKING ON BCAST"))
+            await connection.ask([["AUTH", *USER]])
+            self.seen["a second login", (bucket.name,)].append(connection.received)
             self._waits.append(asyncio.create_task(self._wait_over_http(bucket.name)))
         await pass_s(0.5)
 
@@ -169,9 +172,9 @@ class Story:
             "in a script": lambda call: [[name, ways.SCRIPT, "0", *call] for name in ("EVAL_RO", "EVAL")],
         }[way]
         own = self.rng.choice(self.buckets).name if way == "in MULTI" else here
-        line = await self.connect(USER, own, host)
-        self.seen[f"commands {way}", (here, own)].append(line.received)
-        await line.ask([words for call in calls for words in wrap(call)])
+        connection = await self.connect(USER, own, host)
+        self.seen[f"commands {way}", (here, own)].append(connection.received)
+        await connection.ask([words for call in calls for words in wrap(call)])
 
     async def try_routes(self, bucket: str) -> None:
         for method, target in ways.all_requests(bucket):
@@ -179,16 +182,17 @@ class Story:
             self.seen[f"{method} {target}", (bucket,)] += answer.body, repr(answer.headers).encode()
 
     def ways_of(self, mark: str) -> dict[str, bytes]:
-        """The ways by which a mark has come, each with the bytes around it. An echo does not count."""
-        found = {}
+        """The channels through which a marker arrived, each with the surrounding bytes. Echoes do not
+        count."""
+        excerpts = {}
         for (way, named), parts in self.seen.items():
             data = b"\n".join(parts)
             for name in sorted(named, key=len, reverse=True):
                 data = data.replace(name.encode(), b"") if name.startswith(mark) else data
             if has_mark(data, mark):
                 at = max(data.find(mark.encode()), 0)
-                found[way] = data[max(at - 70, 0) : at + 30]
-        return found
+                excerpts[way] = data[max(at - 70, 0) : at + 30]
+        return excerpts
 
 
 def play(seed: int) -> None:
@@ -196,7 +200,7 @@ def play(seed: int) -> None:
     disks, loop = formed_disks(shape), VirtualLoop(random.Random(seed))
     loop.now_s += FORMED_S
 
-    async def whole() -> None:
+    async def main() -> None:
         cluster = SimCluster(
             shape, loop, EventLog(loop.time), str(seed), disks=disks, with_http=True, watched=False
         )
@@ -204,55 +208,58 @@ def play(seed: int) -> None:
             node.config = replace(node.config, secret=SECRET.encode(), insecure=False)
         cluster.start()
         await cluster.wait_until(cluster.is_ready, "all nodes serve", 60)
-        story = tell(Story(cluster, rng), is_removed=seed % 2 == 1)
-        await loop.spawn(Process("clients", "127.0.9.1"), story, "story")
+        clients = run_scenario(Scenario(cluster, rng), is_removed=seed % 2 == 1)
+        await loop.spawn(Process("clients", "127.0.9.1"), clients, "story")
         await cluster.stop()
 
     with without_logs():
-        run(whole(), lambda: loop)
+        run(main(), lambda: loop)
 
 
-def leaks(story: Story, grants: Grants, age: int) -> dict[str, bytes]:
-    closed = [bucket for bucket in story.buckets if not may_read(grants, bucket)]
-    marks = [one.mark(age) for one in closed]
-    # A user who has had the right to a bucket knows its name, and so does one with a right to a longer name.
+def leaks(story: Scenario, grants: Grants, age: int) -> dict[str, bytes]:
+    unreadable = [bucket for bucket in story.buckets if not may_read(grants, bucket)]
+    marks = [bucket.mark(age) for bucket in unreadable]
+    # A user who once had access to a bucket knows its name, as does one with access to a bucket whose name
+    # extends it.
     known = [bucket.name for bucket in story.buckets if may_read(grants, bucket)]
     marks += [
-        one.name
-        for one in closed
-        if not (age or one.name.isdigit() or any(name.startswith(one.name) for name in known))
+        bucket.name
+        for bucket in unreadable
+        if not (age or bucket.name.isdigit() or any(name.startswith(bucket.name) for name in known))
     ]
     return {f"{mark} by {way}": around for mark in marks for way, around in story.ways_of(mark).items()}
 
 
-async def tell(story: Story, *, is_removed: bool) -> None:
+async def run_scenario(story: Scenario, *, is_removed: bool) -> None:
     grants = draw_grants(story.rng, story.buckets)
     own = [bucket for bucket in story.buckets if may_read(grants, bucket)]
-    closed = [bucket for bucket in story.buckets if bucket not in own]
+    unreadable = [bucket for bucket in story.buckets if bucket not in own]
     await story.prepare(grants)
-    tried = story.rng.choice(closed)
+    tried = story.rng.choice(unreadable)
     await story.listen([*own, tried])
     await story.work(story.buckets, age=0)
     await story.try_routes("")
     await story.try_commands(tried.name, with_keys=True)
     await story.try_routes(tried.name)
-    (administered,) = [one for one in own if one.name in grants["admin"]]
+    (administered,) = [bucket for bucket in own if bucket.name in grants["admin"]]
     for host in story.hosts:
         await story.try_commands(administered.name, host, with_keys=False)
-    found = leaks(story, grants, 0)
-    # The user sees its own bucket by these ways, so they are in working order.
+    leaked = leaks(story, grants, 0)
+    # The user sees its own bucket through these channels, which proves that they work.
     assert {*ways.LISTENERS, "a second login", "commands alone"} <= {*story.ways_of(administered.mark(0))}
 
-    for one in own:
-        await (await story.connect(OWNER, one.name)).ask([["DEL", "jobs", "due"]])
+    for bucket in own:
+        await (await story.connect(OWNER, bucket.name)).ask([["DEL", "jobs", "due"]])
     await story.listen(own)
     nothing: Grants = {"read": [], "write": [], "admin": []}
     change = {"action": "remove"} if is_removed else {"action": "set", **nothing}
     await story.order("POST", "/v1/users", {"name": "ann", **change})
     await story.work(own, age=1)
     await story.end()
-    found |= {f"{way}, after the right is lost": one for way, one in leaks(story, nothing, 1).items()}
-    assert not found, "\n".join(f"{way}: {around!r}" for way, around in found.items())
+    leaked |= {
+        f"{way}, after the right is lost": excerpt for way, excerpt in leaks(story, nothing, 1).items()
+    }
+    assert not leaked, "\n".join(f"{way}: {around!r}" for way, around in leaked.items())
 
 
 @pytest.mark.deep

@@ -1,4 +1,4 @@
-"""The commands by which an owner uses a bucket, and all the ways by which a user may try to see them."""
+"""The owner's workload on a bucket, and all the channels through which a user may try to observe it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sadik.commands.core.command import Command
 Words = list[str]
 SCRIPT = "return redis.call(unpack(ARGV))"
 KEYS = ("string", "hash", "set", "ranks", "list", "stream")
-"""Keys whose names anybody can guess."""
+"""Keys with guessable names."""
 
 
 def commands(text: str, **words: str) -> list[Words]:
@@ -32,7 +32,8 @@ EVAL "return redis.error_reply(redis.call('GET', KEYS[1]) .. ' is wrong')" 1 str
 EVAL "rawset(_G, 'kept', ARGV[1])" 0 {mark} | EVAL "string.kept = ARGV[1]" 0 {mark}
 MULTI | SET t:{mark} {mark} | DEL t:{mark} | EXEC | SET r:{mark} v | RENAME r:{mark} s:{mark} | DEL s:{mark}
 """
-"""Writes, reads, messages and errors of all kinds. The keys jobs, due and news wake those who wait."""
+"""Writes, reads, messages and errors of all kinds. The keys ``jobs``, ``due`` and ``news`` wake blocked
+clients."""
 
 VISITS = """
 SADIK.USE {there} | SET v:{mark} {mark} | SADIK.USE {here}
@@ -40,7 +41,7 @@ MULTI | SADIK.USE {there} | SET v:{mark} {mark} | SADIK.USE {here} | GET string 
 MULTI | SADIK.USE {there} | EVAL "return redis.call('GET', KEYS[1])" 1 {mark} | SADIK.USE {here} | EXEC
 MULTI | SADIK.USE {there} | GET {mark} | EXEC | SADIK.USE {here}
 """
-"""A connection leaves its bucket for a moment."""
+"""A connection briefly switches to another bucket."""
 COPIES = "SET blank v | COPY blank c:{mark} DB {there} REPLACE"
 
 LISTENERS = {
@@ -75,7 +76,7 @@ _LEFT_OUT = {
     "select",
     "sadik.use",
 }
-"""These commands end the dialogue, or take away what the others might find."""
+"""These commands end the conversation, or remove data that the others might find."""
 
 
 def _rows() -> Iterator[Command]:

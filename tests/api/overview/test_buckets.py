@@ -19,10 +19,10 @@ def watch(nodes, disk=None):
     return {name: overview_of(nodes, name, disk=disk) for name in nodes.lives}["n1"]
 
 
-async def looked_at(overview):
+async def bucket_problems(overview):
     document = await overview.document()
     by_name(document)
-    return document, [one for one in document["troubles"] if one["text"].startswith("Bucket")]
+    return document, [problem for problem in document["troubles"] if problem["text"].startswith("Bucket")]
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, rea
             await set_properties(caller, together=True)
             await caller.pipeline([["SET", number, "v" * 1000] for number in range(200)])
             await nodes.pass_s(1)
-            document, troubles = await looked_at(watch(nodes, Disk(free, 1 << 41)))
+            document, problems = await bucket_problems(watch(nodes, Disk(free, 1 << 41)))
             (shown,) = document["together"]
             assert (shown["bucket"], shown["keys"], shown["nodes"]) == (
                 "0",
@@ -46,8 +46,8 @@ def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, rea
                 sorted(nodes.preference(b"k")[:3]),
             )
             assert 200_000 < shown["bytes"] < 250_000
-            assert (bool(shown["outgrows"]), len(troubles)) == (bool(reason), bool(reason))
-            assert all(reason in one["text"] for one in troubles)
+            assert (bool(shown["outgrows"]), len(problems)) == (bool(reason), bool(reason))
+            assert all(reason in problem["text"] for problem in problems)
 
     run(scenario())
 
@@ -55,21 +55,21 @@ def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, rea
 @pytest.mark.parametrize(
     ("count", "kind", "warns"), [(3, "plain", False), (4, "plain", True), (1, "exact", True)]
 )
-def test_a_bucket_whose_transactions_are_not_isolated_is_named_until_it_is_cured(count, kind, warns):
+def test_bucket_with_unisolated_transactions_is_reported_until_reconfigured(count, kind, warns):
     async def scenario():
         async with serving(count, kind) as nodes:
             caller = [nodes.caller(name) for name in reversed(nodes.names)].pop()
             await caller.run("multi", [["SET", "a", 1], ["SET", "b", 1]])
             overview = watch(nodes)
-            advices = [one["advice"] for one in (await looked_at(overview))[1]]
+            advices = [problem["advice"] for problem in (await bucket_problems(overview))[1]]
             assert ["sadik bucket set 0 together=true" in advice for advice in advices] == [True] * warns
             await set_properties(caller, updates="spread")
-            assert not (await looked_at(overview))[1]
+            assert not (await bucket_problems(overview))[1]
 
     run(scenario())
 
 
-def test_a_conversion_that_waits_names_the_node():
+def test_stalled_conversion_names_the_unreachable_node():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
@@ -77,13 +77,13 @@ def test_a_conversion_that_waits_names_the_node():
             await wait_for_phase(nodes, "n1", ConversionPhase.PREPARED)
             await nodes.kill("n3")
             await nodes.pass_s(5)
-            ((level, text, _),) = map(dict.values, (await looked_at(watch(nodes)))[1])
+            ((level, text, _),) = map(dict.values, (await bucket_problems(watch(nodes)))[1])
             assert (level, text.endswith("n3 cannot be reached")) == ("error", True), text
 
     run(scenario())
 
 
-def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hits():
+def test_running_conversion_shows_its_progress_at_any_node_and_counts_no_hits():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
@@ -91,7 +91,7 @@ def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hit
             overview, converting = watch(nodes), await begin_slowly(nodes, "n2", 3000, together=True)
             conversions = nodes.node("n2").conversions
             await nodes.pass_s(1)
-            ((level, text, advice),) = map(dict.values, (await looked_at(overview))[1])
+            ((level, text, advice),) = map(dict.values, (await bucket_problems(overview))[1])
             assert (level, "replace" in advice) == ("warning", False)
             assert re.search(r"converted by node n2: \d+ %, about .+ left", text), text
             (work,) = (await nodes.node("n3").administration.moves())["work"]

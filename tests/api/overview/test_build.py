@@ -8,7 +8,7 @@ from pathlib import Path
 from sadik.api.overview.build import build_of
 
 
-def test_only_the_sources_decide(tmp_path: Path) -> None:
+def test_digest_depends_only_on_source_files(tmp_path: Path) -> None:
     clone, installed = tmp_path / "clone", tmp_path / "installed"
     (clone / "node").mkdir(parents=True)
     (clone / "__init__.py").write_text("__version__ = '1.0'\n")

@@ -1,4 +1,4 @@
-"""What happened is told in words, once, and what only waits or reads is no event."""
+"""Log lines become readable, deduplicated events; lines about waiting or reading are dropped."""
 
 from __future__ import annotations
 
@@ -50,16 +50,16 @@ def audit(change: str, given: dict[str, object], user: str = "default", outcome:
         (audit("FLUSHDB", {"buckets": ["shop"]}, "ann"), "bucket shop was flushed by ann"),
         (audit("CONFIG SET", {"slowlog-max-len": "7"}), "settings were changed"),
         (audit("POST /v1/later", {}), "POST /v1/later"),
-        # Cut where it was too long.
+        # An audit line that was truncated because it was too long.
         (audit("POST /v1/users", {"action": "set", "name": "x" * 300})[:300], "a user was changed"),
     ],
 )
-def test_lines_become_words(line: str, words: str) -> None:
+def test_log_lines_become_event_texts(line: str, words: str) -> None:
     assert in_words(line) == words
 
 
-def test_what_several_nodes_log_at_once_is_one_event() -> None:
-    """The newest first, by the reader's clock; a node that goes down twice has gone down twice."""
+def test_line_logged_by_several_nodes_at_once_is_one_event() -> None:
+    """Newest first, by the reader's clock; a node that goes down twice yields two events."""
     down, minute = "node n3 is down", 60_000
     logs = {
         NodeId("n1"): (0, [LogEvent(1000, "info", down), LogEvent(minute, "info", down)]),
@@ -72,6 +72,6 @@ def test_what_several_nodes_log_at_once_is_one_event() -> None:
         {"time_ms": 1000, "level": "info", "text": down, "nodes": ["n1", "n2"]},
     ]
     many = [LogEvent(number, "info", str(number)) for number in range(2 * EVENTS_MAX)]
-    assert [one["time_ms"] for one in events_of({NodeId("n1"): (0, many)})] == list(
+    assert [event["time_ms"] for event in events_of({NodeId("n1"): (0, many)})] == list(
         range(2 * EVENTS_MAX - 1, EVENTS_MAX - 1, -1)
     )

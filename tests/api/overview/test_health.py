@@ -1,4 +1,4 @@
-"""How the data fares: by the replicas that are up, and by the quorums that requests ask for."""
+"""Data health, computed from the replicas that are up and the quorums that requests need."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from tests.members.layouts import layout_of, nodes_of
 DEFAULT = BucketProperties()
 
 
-def seen(layout: Layout, *down: int, buckets: tuple[BucketProperties, ...] = ()) -> DataHealth:
+def health_with_down(layout: Layout, *down: int, buckets: tuple[BucketProperties, ...] = ()) -> DataHealth:
     """What the first node sees while others are down."""
     up = {name for number, name in enumerate(layout.all_nodes) if number not in down}
     view = View(1, layout, layout.all_nodes[0], up)
-    return health_of(view, [(one, b"%d" % number) for number, one in enumerate(buckets)])
+    return health_of(view, [(properties, b"%d" % number) for number, properties in enumerate(buckets)])
 
 
 def test_three_nodes_lose_one_replica_of_everything_and_then_the_quorum() -> None:
     layout = layout_of(nodes_of(3))
-    assert seen(layout) == DataHealth(64, 0, 0, 0, 0)
-    assert seen(layout, 2) == DataHealth(0, 64, 0, 0, 0)
-    assert seen(layout, 1, 2) == DataHealth(0, 0, 64, 1, 1)
+    assert health_with_down(layout) == DataHealth(64, 0, 0, 0, 0)
+    assert health_with_down(layout, 2) == DataHealth(0, 64, 0, 0, 0)
+    assert health_with_down(layout, 1, 2) == DataHealth(0, 0, 64, 1, 1)
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_three_nodes_lose_one_replica_of_everything_and_then_the_quorum() -> Non
     [
         # One replica is enough: all can be read and written.
         (BucketProperties(r=1, w=1), (1, 2), DataHealth(0, 64, 0, 0, 0)),
-        # All must have a write; reads go on.
+        # Writes need all replicas; reads continue.
         (BucketProperties(w=3), (2,), DataHealth(0, 0, 64, 0, 1)),
         (BucketProperties(r=3, w=1), (2,), DataHealth(0, 0, 64, 1, 0)),
         (BucketProperties(n=1), (), DataHealth(64, 0, 0, 0, 0)),
@@ -47,41 +47,42 @@ def test_three_nodes_lose_one_replica_of_everything_and_then_the_quorum() -> Non
 def test_quorums_are_those_of_the_bucket(
     properties: BucketProperties, down: tuple[int, ...], expected: DataHealth
 ) -> None:
-    assert seen(layout_of(nodes_of(3)), *down, buckets=(properties,)) == expected
+    assert health_with_down(layout_of(nodes_of(3)), *down, buckets=(properties,)) == expected
 
 
-def test_partition_counts_as_its_worst_bucket_and_keys_of_all_kinds_alike() -> None:
-    found = seen(layout_of(nodes_of(3)), 2, buckets=(DEFAULT, BucketProperties(w=3)))
+def test_partition_counts_as_its_worst_bucket_and_refusals_are_averaged() -> None:
+    found = health_with_down(layout_of(nodes_of(3)), 2, buckets=(DEFAULT, BucketProperties(w=3)))
     assert found == DataHealth(0, 0, 64, 0, 0.5)
 
 
-def test_others_stand_in_for_replicas_that_are_down() -> None:
-    """Requests of a partition without a quorum of replicas are served all the same."""
+def test_fallbacks_replace_replicas_that_are_down() -> None:
+    """Requests are served even for a partition without a quorum of primaries."""
     layout = layout_of(nodes_of(6))
-    found = seen(layout, 4, 5)
+    found = health_with_down(layout, 4, 5)
     replicas_up = [sum(number not in (4, 5) for number in row) for row in layout.assignment.tolist()]
     assert found == DataHealth(replicas_up.count(3), replicas_up.count(2), replicas_up.count(1), 0, 0)
     assert all(found[:3])
 
 
 def test_majority_is_counted_in_each_site() -> None:
-    """A site that has lost its majority refuses ``each``. For ``local`` another site stands in."""
+    """A site that has lost its majority fails ``each``. For ``local``, another site serves as fallback."""
     layout = layout_of(nodes_of(6, zones=2, hosts=6), replicas=6)
     properties = BucketProperties(n="z0=3,z1=3", r="local", w="each")
     assert quorum_sizes_of(properties, None, 6).r < 0
-    assert seen(layout, 2, buckets=(properties,)) == DataHealth(0, 64, 0, 0, 0)
-    assert seen(layout, 2, 4, buckets=(properties,)) == DataHealth(0, 0, 64, 0, 1)
+    assert health_with_down(layout, 2, buckets=(properties,)) == DataHealth(0, 64, 0, 0, 0)
+    assert health_with_down(layout, 2, 4, buckets=(properties,)) == DataHealth(0, 0, 64, 0, 1)
 
 
-def test_writes_ask_both_sides_while_data_moves() -> None:
-    """Reads ask the old replicas. The new node is down: only writes miss it where they want all."""
+def test_writes_go_to_old_and_new_replicas_during_rebalancing() -> None:
+    """Reads go to the old replicas. The new node is down, which affects only writes that need all
+    replicas."""
     state = LayoutState(layout_of(nodes_of(3)))
     new = nodes_of(4)[3]
     state.stage(LayoutChange("join", NodeId(new.node), new.capacity, new.host, new.zone))
     state.committed(state.plan())
     assert state.layout.step == COPYING
     number = state.layout.all_nodes.index(new.node)
-    found = seen(state.layout, number, buckets=(BucketProperties(w=3),))
+    found = health_with_down(state.layout, number, buckets=(BucketProperties(w=3),))
     assert found.reads_refused == 0
     assert 0 < found.without_quorum < 64
 
@@ -95,7 +96,7 @@ def test_cluster_without_a_layout_serves_nothing() -> None:
     ("nodes", "up", "copies", "expected"),
     [(3, 3, (), (3, 3)), (3, 2, (), (2, 3)), (3, 1, (3,), (1, 3)), (4, 3, (), None), (3, 2, (2, 3), None)],
 )
-def test_live_replicas_are_told_only_if_all_keys_have_as_many(
+def test_live_replica_count_is_reported_only_if_equal_for_all_keys(
     nodes: int, up: int, copies: tuple[int, ...], expected: tuple[int, int] | None
 ) -> None:
     layout = layout_of(nodes_of(nodes))

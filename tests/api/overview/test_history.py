@@ -1,4 +1,4 @@
-"""The hour of the cluster: all nodes have the same, and one that starts learns it from the others."""
+"""The cluster's last hour of history: all nodes have the same, and a restarted node fetches it from peers."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.clocks import HandClock
 from tests.node.cluster import Cluster, run
 
 
-class Watched:
-    """The history of one node, as its process would have made it, and the requests that it counts."""
+class NodeHistory:
+    """One node's history, wired up as in its process, and the request latencies that it samples."""
 
     def __init__(self, nodes: Cluster, name: str) -> None:
         node, clock = nodes.node(name), nodes.lives[name].clock
@@ -38,54 +38,54 @@ class Watched:
         self.history.stop()
 
 
-async def work(nodes: Cluster, watched: dict[str, Watched], steps: int) -> None:
-    """Each node has ten requests a second, which take 2 ms."""
+async def work(nodes: Cluster, histories: dict[str, NodeHistory], steps: int) -> None:
+    """Each node serves ten requests per second, which take 2 ms each."""
     for _ in range(steps * STEP_MS // 1000):
-        for one in watched.values():
+        for one in histories.values():
             one.seconds.observe(0.002, 10)
         await nodes.pass_s(1)
 
 
-def test_hour_survives_the_nodes_that_it_is_of() -> None:
+def test_history_survives_the_crash_and_restart_of_a_node() -> None:
     async def scenario() -> None:
         async with Cluster(3, exchange_interval_ms=0) as nodes:
-            watched = {name: Watched(nodes, name) for name in nodes.names}
-            await work(nodes, watched, 4)
-            found = [one.history.document() for one in watched.values()]
-            for document in found:
+            histories = {name: NodeHistory(nodes, name) for name in nodes.names}
+            await work(nodes, histories, 4)
+            documents = [one.history.document() for one in histories.values()]
+            for document in documents:
                 assert document["per_second"][-2:] == pytest.approx([30] * 2, rel=0.15)
                 assert document["per_second"][0] is document["p99_ms"][0] is None
                 assert 1 < document["p50_ms"][-1] <= document["p99_ms"][-1] <= 2.5
                 assert document["marks"] == []
-            watched.pop("n3").stop()
+            histories.pop("n3").stop()
             nodes.crash("n3")
             await nodes.wait_until(lambda: not nodes.sees("n1", "n3"), "n3 is missed")
-            await work(nodes, watched, 2)
-            document = watched["n1"].history.document()
+            await work(nodes, histories, 2)
+            document = histories["n1"].history.document()
             assert document["per_second"][-4] == pytest.approx(30, rel=0.15)
             assert document["per_second"][-1] == pytest.approx(20, rel=0.15)
             assert [(mark["kind"], mark["name"]) for mark in document["marks"]] == [("down", "n3")]
-            # It comes back without a memory of its own.
+            # The node restarts without any history of its own.
             await nodes.restart("n3")
             await nodes.wait_until(lambda: nodes.sees("n1", "n3"), "n3 is back")
-            watched["n3"] = Watched(nodes, "n3")
-            await work(nodes, watched, 2)
-            learned = watched["n3"].history.document()
+            histories["n3"] = NodeHistory(nodes, "n3")
+            await work(nodes, histories, 2)
+            learned = histories["n3"].history.document()
             assert sum(filter(None, learned["per_second"])) == pytest.approx(
-                sum(filter(None, watched["n1"].history.document()["per_second"])), rel=0.1
+                sum(filter(None, histories["n1"].history.document()["per_second"])), rel=0.1
             )
             assert learned["marks"][0].items() >= {"kind": "down", "name": "n3"}.items()
             assert ("up", "n3") in [
-                (mark["kind"], mark["name"]) for mark in watched["n1"].history.document()["marks"]
+                (mark["kind"], mark["name"]) for mark in histories["n1"].history.document()["marks"]
             ]
-            for one in watched.values():
+            for one in histories.values():
                 one.stop()
 
     run(scenario())
 
 
-def test_hour_has_an_end_and_fits_a_message() -> None:
-    """Whatever is older is forgotten, and takes no room."""
+def test_history_is_limited_to_an_hour_and_fits_in_a_message() -> None:
+    """Older samples are dropped and use no memory."""
 
     async def scenario() -> None:
         async with Cluster(1) as nodes:
@@ -110,27 +110,27 @@ def test_hour_has_an_end_and_fits_a_message() -> None:
     run(scenario())
 
 
-def test_neighbour_cannot_spoil_the_hour() -> None:
-    """Counts of another time go where this node's clock is, and what is no count is left out."""
+def test_bad_samples_from_a_peer_cannot_corrupt_the_history() -> None:
+    """A sample with a wrong time is filed under this node's clock, and malformed samples are ignored."""
 
     async def scenario() -> None:
         async with Cluster(2) as nodes:
-            watched = Watched(nodes, "n1")
+            node_history = NodeHistory(nodes, "n1")
             node = nodes.node("n2")
             times = [0] * len(SECONDS) + [50]
 
-            def tell(payload: bytes) -> None:
+            def send_sample(payload: bytes) -> None:
                 node.peers.send(nodes.node("n1").members.me, Kind.STEP, node.peers.next_request(), (payload,))
 
-            tell(b"\x93\x01")
-            tell(msgspec.msgpack.encode([1, 0, 0, [1 << 60] * len(times)]))
-            tell(msgspec.msgpack.encode([1, 0, 0, times[:-1]]))
-            tell(encode(HistorySample(7, 3, 0, times)))
+            send_sample(b"\x93\x01")
+            send_sample(msgspec.msgpack.encode([1, 0, 0, [1 << 60] * len(times)]))
+            send_sample(msgspec.msgpack.encode([1, 0, 0, times[:-1]]))
+            send_sample(encode(HistorySample(7, 3, 0, times)))
             await nodes.pass_s(STEP_MS / 1000 + 2)
-            document = watched.history.document()
+            document = node_history.history.document()
             assert sum(filter(None, document["per_second"])) == 5
             assert sum(filter(None, document["failed"])) == 3
-            watched.stop()
+            node_history.stop()
 
     run(scenario())
 

@@ -1,4 +1,4 @@
-"""The doctor and ``can-stop`` judge by the links among the nodes, whichever node is asked."""
+"""The doctor and ``can-stop`` consider the links between all nodes, whichever node is asked."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def operated(count, **options):
         overviews = {name: overview_of(nodes, name) for name in nodes.names}
 
         async def doctor(at):
-            return [trouble["text"] for trouble in (await overviews[at].document())["troubles"]]
+            return [problem["text"] for problem in (await overviews[at].document())["troubles"]]
 
         async def refusal(name, at):
             try:
@@ -37,11 +37,11 @@ async def operated(count, **options):
 
 
 async def refuse_n2(nodes, *names):
-    """Make some nodes take n2 for an old copy, while n2 keeps running."""
+    """Make some nodes treat n2 as an outdated copy of its data directory, while n2 keeps running."""
     await nodes.isolate("n2", *names)
     refused = nodes.node("n2").members.node_info.directory
     for name in names:
-        nodes.node(name).members.proofs.is_old_copy = lambda directory, told: directory == refused
+        nodes.node(name).members.proofs.is_old_copy = lambda directory, reported: directory == refused
     nodes.network.heal()
     await nodes.pass_s(6)
 
@@ -85,7 +85,7 @@ def test_a_refused_link_is_reported_until_it_works(caplog):
     ]
 
 
-def test_a_node_that_all_others_refuse_is_no_replica():
+def test_node_that_all_others_refuse_does_not_count_as_a_replica():
     async def scenario():
         async with operated(3) as (nodes, _, refusal):
             await refuse_n2(nodes, "n1", "n3")

@@ -1,4 +1,4 @@
-"""The overview: any node tells of all, what they did adds up, and who does not answer is named."""
+"""The overview: any node reports on all nodes, sums their statistics, and names those that do not respond."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from tests.commands.nodes import serving
 from tests.node.cluster import Cluster, run
 
 
-def test_any_node_reports_all_and_what_they_come_to() -> None:
-    """Requests are those of all nodes together; a key with three replicas is one key."""
+def test_any_node_reports_all_nodes_and_their_totals() -> None:
+    """Requests are summed over all nodes; a key with three replicas counts once."""
 
     async def scenario() -> None:
         async with Cluster(3, exchange_interval_ms=0) as nodes:
             seconds = {name: HistogramChild(SECONDS) for name in nodes.names}
             disk = Disk(1 << 30, 1 << 40)
-            made = {name: overview_of(nodes, name, seconds[name], disk) for name in nodes.names}
+            overviews = {name: overview_of(nodes, name, seconds[name], disk) for name in nodes.names}
             for number in range(5):
                 assert (await nodes.set("n1", b"%d" % number, b"x")).ok
             assert (await nodes.get("n2", b"0")).ok
-            for looks in range(20):
+            for second in range(20):
                 for name, count in (("n1", 30), ("n2", 10)):
-                    seconds[name].observe(0.002 if looks else 5.0, count)
+                    seconds[name].observe(0.002 if second else 5.0, count)
                 await nodes.pass_s(1)
             for name in nodes.names:
-                document = await made[name].document()
+                document = await overviews[name].document()
                 assert document["node"] == name
                 assert document["total"]["requests"]["per_second"] == pytest.approx(40, rel=0.01)
-                # Within the range that two milliseconds are in; the slow ones are too long ago to count.
+                # Within the histogram bucket of 2 ms; the slow requests are too old to count.
                 assert (
                     1
                     < document["total"]["requests"]["p50_ms"]
@@ -44,62 +44,63 @@ def test_any_node_reports_all_and_what_they_come_to() -> None:
                 assert document["total"]["keys"] == 5
                 assert document["total"]["staleness"]["reads"] == 1
                 assert document["total"]["staleness"]["observed"] == 0
-                assert [(one["r"], one["w"]) for one in document["total"]["staleness"]["predicted"]] == [
-                    (r, w) for r in (1, 2, 3) for w in (1, 2, 3)
-                ]
-                found = by_name(document)
-                rates = [found[name]["report"]["requests"]["per_second"] for name in nodes.names]
+                assert [
+                    (prediction["r"], prediction["w"])
+                    for prediction in document["total"]["staleness"]["predicted"]
+                ] == [(r, w) for r in (1, 2, 3) for w in (1, 2, 3)]
+                entries = by_name(document)
+                rates = [entries[name]["report"]["requests"]["per_second"] for name in nodes.names]
                 assert rates == pytest.approx([30, 10, 0], rel=0.01)
-                assert found["n3"]["report"]["requests"]["p50_ms"] is None
-                assert found["n3"]["report"]["disk_free_bytes"] == 1 << 30
-                assert found["n3"]["report"]["disk_size_bytes"] == 1 << 40
-            for one in made.values():
-                one.stop()
+                assert entries["n3"]["report"]["requests"]["p50_ms"] is None
+                assert entries["n3"]["report"]["disk_free_bytes"] == 1 << 30
+                assert entries["n3"]["report"]["disk_size_bytes"] == 1 << 40
+            for overview in overviews.values():
+                overview.stop()
 
     run(scenario())
 
 
-def test_who_does_not_answer_is_named_with_the_reason() -> None:
-    """A node that is down, one of an earlier version, and one that answers something else."""
+def test_node_without_a_report_is_listed_with_the_reason() -> None:
+    """A node that is down, one of an earlier version, and one that sends a malformed report."""
 
     async def scenario() -> None:
         async with Cluster(4) as nodes:
-            made = overview_of(nodes, "n1")
+            overview = overview_of(nodes, "n1")
             nodes.node("n3").peers.serve(Kind.OVERVIEW, lambda sender, payload: b"\x93\x01\x02")
             nodes.crash("n4")
             await nodes.wait_until(lambda: sum(nodes.node("n1").members.view.up) == 3, "n4 is missed")
-            document = await made.document()
-            found = by_name(document)
-            assert found["n1"]["missing"] == ""
-            assert "no request of kind 40" in found["n2"]["missing"]
-            assert "node n3 sent a malformed status report" in found["n3"]["missing"]
-            assert found["n4"]["missing"] == "node n4 cannot be reached"
-            assert [found[name]["report"] is None for name in nodes.names] == [False, True, True, True]
+            document = await overview.document()
+            entries = by_name(document)
+            assert entries["n1"]["missing"] == ""
+            assert "no request of kind 40" in entries["n2"]["missing"]
+            assert "node n3 sent a malformed status report" in entries["n3"]["missing"]
+            assert entries["n4"]["missing"] == "node n4 cannot be reached"
+            assert [entries[name]["report"] is None for name in nodes.names] == [False, True, True, True]
             assert document["moves"]["nodes"][3]["up"] is False
-            made.stop()
+            overview.stop()
 
     run(scenario())
 
 
 def test_clocks_are_compared() -> None:
-    """A clock that is ahead shows at once, whichever way one looks."""
+    """A clock offset shows at once, from either node."""
 
     async def scenario() -> None:
         async with Cluster(2) as nodes:
             await nodes.stop("n2")
             await nodes.restart("n2", offset_ms=400)
-            made = {name: overview_of(nodes, name) for name in nodes.names}
+            overviews = {name: overview_of(nodes, name) for name in nodes.names}
             for name, other, ahead_ms in (("n1", "n2", 400), ("n2", "n1", -400)):
-                found = by_name(await made[name].document())
-                assert found[name]["report"]["clock_offset_ms"] == 0
-                assert abs(found[other]["report"]["clock_offset_ms"] - ahead_ms) <= 5
-                made[name].stop()
+                entries = by_name(await overviews[name].document())
+                assert entries[name]["report"]["clock_offset_ms"] == 0
+                assert abs(entries[other]["report"]["clock_offset_ms"] - ahead_ms) <= 5
+                overviews[name].stop()
 
     run(scenario())
 
 
-def test_all_who_ask_within_a_second_share_one_answer() -> None:
-    """Ten people who look at the cluster cost it what one does; a reader who goes away harms no other."""
+def test_requests_within_a_second_share_one_overview() -> None:
+    """Ten readers cost the cluster as much as one, and a reader that cancels does not affect the others."""
 
     async def scenario() -> None:
         async with Cluster(2) as nodes:
@@ -125,7 +126,7 @@ def test_all_who_ask_within_a_second_share_one_answer() -> None:
 
 
 def test_nodes_count_keys_as_the_total_does() -> None:
-    """Elements and tombstones are records, and no keys."""
+    """Elements and tombstones are records, but not keys."""
 
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
@@ -134,9 +135,9 @@ def test_nodes_count_keys_as_the_total_does() -> None:
             await nodes.caller("n1").run("alone", commands)
             await nodes.pass_s(0.1)
             document = await overviews[0].document()
-            assert [one["report"]["keys"] for one in by_name(document).values()] == [2, 2, 2]
+            assert [node["report"]["keys"] for node in by_name(document).values()] == [2, 2, 2]
             assert document["total"]["keys"] == 2
-            for one in overviews:
-                one.stop()
+            for overview in overviews:
+                overview.stop()
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""What is wrong is said in words, the worst first, and nothing is said of a cluster that is well."""
+"""Health problems are reported in words, the most severe first; a healthy cluster has none."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ REFUSED = "Above 500 ms, nodes reject each other's writes"
 Nodes = dict[str, dict[str, Any]]
 
 
-def well() -> Nodes:
-    """Three nodes with nothing to tell."""
+def healthy_nodes() -> Nodes:
+    """Three nodes without any problem."""
     return {
         name: {
             "node": name,
@@ -57,14 +57,14 @@ def well() -> Nodes:
     }
 
 
-def told(nodes: Nodes, waits_for: str = "") -> list[tuple[str, str]]:
-    found = find_problems(list(nodes.values()), {"waits_for": waits_for}, LIMITS, NOW_MS, replicas=3)
-    assert all(one["advice"] for one in found)
-    return [(one["level"], one["text"]) for one in found]
+def problems_of(nodes: Nodes, waits_for: str = "") -> list[tuple[str, str]]:
+    problems = find_problems(list(nodes.values()), {"waits_for": waits_for}, LIMITS, NOW_MS, replicas=3)
+    assert all(problem["advice"] for problem in problems)
+    return [(problem["level"], problem["text"]) for problem in problems]
 
 
-def test_nothing_is_said_where_all_is_well() -> None:
-    assert told(well()) == []
+def test_healthy_cluster_has_no_problems() -> None:
+    assert problems_of(healthy_nodes()) == []
 
 
 @pytest.mark.parametrize(
@@ -154,63 +154,62 @@ def test_nothing_is_said_where_all_is_well() -> None:
         ),
     ],
 )
-def test_each_trouble_has_its_words(path: tuple[str, ...], value: object, expected: str) -> None:
-    nodes = well()
+def test_each_problem_has_its_message(path: tuple[str, ...], value: object, expected: str) -> None:
+    nodes = healthy_nodes()
     *inner, last = path
-    found = nodes["n2"]["report"]
+    section = nodes["n2"]["report"]
     for name in inner:
-        found = found[name]
-    assert last in found
-    found[last] = value
-    assert [f"{level}: {text}" for level, text in told(nodes)] == [expected]
+        section = section[name]
+    assert last in section
+    section[last] = value
+    assert [f"{level}: {text}" for level, text in problems_of(nodes)] == [expected]
 
 
-def test_harmless_figures_are_no_trouble() -> None:
-    """A node in memory has no disk, little data needs no tenth of a large one, clocks are never equal, and
-    hints may wait for a while.
-    """
-    nodes = well()
+def test_harmless_values_are_not_reported() -> None:
+    """An in-memory node has no disk, little data does not need a tenth of a large disk to be free, clocks are
+    never equal, and hints may be pending for a while."""
+    nodes = healthy_nodes()
     nodes["n1"]["report"] |= {"disk_free_bytes": None, "disk_size_bytes": None}
     nodes["n2"]["report"]["disk_size_bytes"] = 1000 << 30
     nodes["n2"]["report"]["clock_offset_ms"] = 200
     nodes["n1"]["report"]["started_ms"] = NOW_MS - 1000
     nodes["n1"]["report"]["version"] = "1.1"
     nodes["n3"]["report"]["hints"]["owners"] = [{"owner": "n1", "oldest_ms": NOW_MS - HOUR_MS}]
-    assert told(nodes) == []
+    assert problems_of(nodes) == []
 
 
-def test_replicas_on_one_host_are_named_where_others_could_have_them() -> None:
-    """Four nodes on three hosts are well, and so is one machine that is all there is to it."""
-    nodes = well()
+def test_replicas_sharing_a_host_are_reported_if_there_are_other_hosts() -> None:
+    """Four nodes on three hosts are fine, and so is a cluster on a single machine."""
+    nodes = healthy_nodes()
     nodes["n3"]["host"] = nodes["n2"]["host"]
-    assert told(nodes) == [
+    assert problems_of(nodes) == [
         ("warning", "Replicas of the same keys share a host: n2 and n3 on host of n2"),
     ]
-    nodes["n4"] = {**well()["n1"], "node": "n4", "host": "host of n4"}
+    nodes["n4"] = {**healthy_nodes()["n1"], "node": "n4", "host": "host of n4"}
     for node in nodes.values():
         node["report"]["status"]["live_members"] = 4
-    assert told(nodes) == []
+    assert problems_of(nodes) == []
 
 
-def test_a_node_that_is_away_for_long_is_told_in_time() -> None:
-    """Once deletes are forgotten that it has not heard of, its data would bring values back."""
-    nodes = well()
+def test_long_outage_is_reported_before_the_node_can_no_longer_rejoin() -> None:
+    """Once tombstones that it has missed are purged, its data would resurrect deleted values."""
+    nodes = healthy_nodes()
     nodes["n3"] |= {"state": "dead", "missing": "no", "report": None, "since_ms": NOW_MS - 130 * HOUR_MS}
     for name in ("n1", "n2"):
         nodes[name]["report"]["status"]["live_members"] = 2
-    assert told(nodes) == [
+    assert problems_of(nodes) == [
         ("warning", "Node n3 is down"),
         ("warning", "Node n3 has been down for 5 days. After 10 days it cannot rejoin with its data"),
     ]
 
 
-def test_what_keeps_requests_from_being_served_comes_first() -> None:
-    """Two of three nodes are down: the keys matter more than the nodes, and those more than a move."""
-    nodes = well()
+def test_unavailable_keys_are_reported_first() -> None:
+    """Two of three nodes are down: keys rank above nodes, and nodes above blocked rebalancing."""
+    nodes = healthy_nodes()
     for name in ("n2", "n3"):
         nodes[name] |= {"state": "dead", "missing": f"node {name} cannot be reached", "report": None}
     nodes["n1"]["report"]["status"] |= {"ready": False, "live_members": 1}
-    assert told(nodes, "node n2 is down") == [
+    assert problems_of(nodes, "node n2 is down") == [
         ("error", "Some keys cannot be read or written: too few replicas are up"),
         ("warning", "Nodes n2 and n3 are down"),
         ("warning", "Rebalancing is blocked: node n2 is down"),
@@ -218,20 +217,20 @@ def test_what_keeps_requests_from_being_served_comes_first() -> None:
 
 
 def test_node_that_is_up_and_gives_no_report_is_named() -> None:
-    nodes = well()
+    nodes = healthy_nodes()
     nodes["n3"] |= {"missing": "node n3 did not answer within 1000 ms", "report": None}
-    assert told(nodes) == [
+    assert problems_of(nodes) == [
         ("warning", "Node n3 is not reporting its status: node n3 did not answer within 1000 ms"),
     ]
 
 
 def advised(down: dict[str, Any], leaving: tuple[str, ...] = (), **others: Any) -> list[str]:
     """The findings with their advice, while n3 and any further nodes have been down for a week."""
-    nodes = well()
+    nodes = healthy_nodes()
     dead = nodes["n3"] | {"state": "dead", "missing": "no", "report": None, "since_ms": NOW_MS - 7 * DAY_MS}
     nodes |= {name: dead | {"node": name} | fields for name, fields in {"n3": down, **others}.items()}
-    found = find_problems(list(nodes.values()), {"waits_for": ""}, LIMITS, NOW_MS, leaving=leaving)
-    return [f"{one['text']}. {one['advice']}" for one in found]
+    problems = find_problems(list(nodes.values()), {"waits_for": ""}, LIMITS, NOW_MS, leaving=leaving)
+    return [f"{problem['text']}. {problem['advice']}" for problem in problems]
 
 
 @pytest.mark.parametrize("zone", ["default", "ams"])
@@ -243,7 +242,7 @@ def test_a_stopped_node_outside_the_layout_is_no_outage(zone: str) -> None:
     ]
 
 
-def test_a_lost_site_gets_the_steps_that_are_left() -> None:
+def test_advice_for_a_lost_site_lists_the_remaining_steps() -> None:
     spare, site, _ = advised({"zone": "ams"}, n4={"zone": "ams", "in_layout": False})
     assert "`sadik remove n4`" in spare
     assert site.startswith("Site ams is unreachable: n3 is down or cut off")
@@ -251,18 +250,18 @@ def test_a_lost_site_gets_the_steps_that_are_left() -> None:
 
 
 @pytest.mark.parametrize(("zone", "text"), [("default", "Node n3 is down."), ("ams", "Site ams is")])
-def test_a_node_whose_data_is_still_being_rebalanced_is_missed(zone: str, text: str) -> None:
-    found = advised({"in_layout": False, "zone": zone}, leaving=("n3",))[0]
-    assert found.startswith(text)
-    assert re.findall(r"`(.+?)`", found) == ["sadik remove n3"]
+def test_down_node_whose_data_is_still_being_rebalanced_is_an_outage(zone: str, text: str) -> None:
+    finding = advised({"in_layout": False, "zone": zone}, leaving=("n3",))[0]
+    assert finding.startswith(text)
+    assert re.findall(r"`(.+?)`", finding) == ["sadik remove n3"]
 
 
 def test_spare_node_needs_no_quorum() -> None:
-    """A member that the layout does not have yet serves no key, and is no reason to worry."""
-    nodes = well()
+    """A member that is not in the layout yet serves no keys, so it need not be ready."""
+    nodes = healthy_nodes()
     nodes["n3"]["in_layout"] = False
     nodes["n3"]["report"]["status"]["ready"] = False
-    assert told(nodes) == []
+    assert problems_of(nodes) == []
 
 
 @pytest.mark.parametrize(
@@ -277,17 +276,19 @@ def test_spare_node_needs_no_quorum() -> None:
         (0.5, 1, "No key can be written, and some keys cannot be read"),
     ],
 )
-def test_keys_that_are_refused_are_named_exactly(reads: float, writes: float, expected: str | None) -> None:
-    """By the quorums of the buckets, not by the default ones: with R=1 all can be read from one replica."""
-    nodes = well()
+def test_message_says_whether_reads_or_writes_of_some_or_all_keys_fail(
+    reads: float, writes: float, expected: str | None
+) -> None:
+    """The buckets' own quorums count, not the defaults: with R=1 one replica can serve all reads."""
+    nodes = healthy_nodes()
     health = {"reads_refused": reads, "writes_refused": writes}
     for node in nodes.values():
         node["report"]["health"] = health
         node["report"]["status"]["ready"] = False
     reason = "too few replicas are up"
-    assert told(nodes) == ([("error", f"{expected}: {reason}")] if expected else [])
+    assert problems_of(nodes) == ([("error", f"{expected}: {reason}")] if expected else [])
     nodes["n1"]["report"]["health"] = {"reads_refused": 0, "writes_refused": 0}
-    assert told(nodes) == ([("error", f"{expected} through n2 and n3: {reason}")] if expected else [])
+    assert problems_of(nodes) == ([("error", f"{expected} through n2 and n3: {reason}")] if expected else [])
 
 
 @pytest.mark.parametrize(
@@ -307,17 +308,17 @@ def test_keys_that_are_refused_are_named_exactly(reads: float, writes: float, ex
         ),
     ],
 )
-def test_addresses_that_clients_of_redis_cluster_cannot_use(
+def test_addresses_that_redis_cluster_clients_cannot_use_are_reported(
     hosts: str, addresses: str, texts: list[str]
 ) -> None:
-    nodes = well()
+    nodes = healthy_nodes()
     for node, host, address in zip(nodes.values(), hosts.split(), addresses.split(), strict=True):
         node["peer"] = f"{host}:7381"
         node["report"] |= {"resp_cluster": address, "resp_cluster_is_local": address.startswith("127.")}
-    assert told(nodes) == [("warning", text) for text in texts]
+    assert problems_of(nodes) == [("warning", text) for text in texts]
 
 
-def test_node_that_stops_is_not_taken_for_a_sick_one() -> None:
-    nodes = well()
+def test_stopping_node_is_not_reported_as_unhealthy() -> None:
+    nodes = healthy_nodes()
     nodes["n2"]["report"]["status"]["trouble"] = "the node stops"
-    assert told(nodes) == [("warning", "Node n2 is shutting down")]
+    assert problems_of(nodes) == [("warning", "Node n2 is shutting down")]

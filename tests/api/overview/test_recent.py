@@ -1,4 +1,4 @@
-"""What a node has done of late, and no longer ago."""
+"""The sliding window of a node's recent counters."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from sadik.metrics.instruments import SECONDS, HistogramChild
 from tests.node.cluster import Cluster, run
 
 
-def test_recorder_forgets_after_a_minute() -> None:
-    """Missed quorums of a minute ago are no trouble any more, and a long life costs no memory."""
+def test_sampler_drops_samples_after_a_minute() -> None:
+    """Quorums missed a minute ago are no longer a problem, and memory does not grow with uptime."""
 
     async def scenario() -> None:
         async with Cluster(1) as nodes:

@@ -1,4 +1,4 @@
-"""A node's report: what is wrong with its place and its cluster, in a form that other versions read."""
+"""A node's status report on its host and its cluster, in a format that other versions can read."""
 
 from __future__ import annotations
 
@@ -19,24 +19,26 @@ def report_of(nodes: Cluster, disk: Disk | None = None) -> NodeReport:
     return report(node, recorder, started_ms=7, disk=disk, events=[])
 
 
-def test_report_travels_whole_and_without_what_later_versions_added() -> None:
+def test_report_round_trips_and_decodes_without_newer_fields() -> None:
     async def scenario() -> None:
         async with Cluster(1) as nodes:
             assert (await nodes.set("n1", b"k", b"v")).ok
-            made = report_of(nodes, Disk(5, 9))
-            sent = msgspec.msgpack.encode(made)
-            assert msgspec.msgpack.decode(sent, type=NodeReport) == made
-            assert (made.started_ms, made.disk_free_bytes, made.disk_size_bytes) == (7, 5, 9)
-            assert made.keys == [(3, 1)]
+            original = report_of(nodes, Disk(5, 9))
+            sent = msgspec.msgpack.encode(original)
+            assert msgspec.msgpack.decode(sent, type=NodeReport) == original
+            assert (original.started_ms, original.disk_free_bytes, original.disk_size_bytes) == (7, 5, 9)
+            assert original.keys == [(3, 1)]
             optional = {field.name for field in msgspec.structs.fields(NodeReport) if not field.required}
-            older = {name: one for name, one in msgspec.to_builtins(made).items() if name not in optional}
+            older = {
+                name: value for name, value in msgspec.to_builtins(original).items() if name not in optional
+            }
             assert msgspec.convert(older, NodeReport).keys is None
 
     run(scenario())
 
 
 @pytest.mark.parametrize(("host", "is_open"), [("127.0.0.1", False), ("0.0.0.0", True), ("10.0.0.1", True)])
-def test_node_that_anybody_may_change_says_so(host: str, is_open: bool) -> None:
+def test_node_exposed_without_a_secret_reports_that_it_is_open(host: str, is_open: bool) -> None:
     async def scenario() -> None:
         async with Cluster(1) as nodes:
             config = nodes.node("n1").config
@@ -48,7 +50,7 @@ def test_node_that_anybody_may_change_says_so(host: str, is_open: bool) -> None:
     run(scenario())
 
 
-def test_distances_are_told_where_there_are_several_sites() -> None:
+def test_round_trip_times_are_reported_only_with_several_sites() -> None:
     async def scenario(zones: tuple[str, str]) -> dict[str, float]:
         async with Cluster(2, zones=zones) as nodes:
             nodes.delay = lambda: 0.005

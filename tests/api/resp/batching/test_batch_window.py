@@ -1,4 +1,4 @@
-"""Input gathers for the next batch behind requests that are answered soon, and behind no others."""
+"""The batch window: input is held for the next batch only behind requests that will complete soon."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.api.held_answers import running_held
 from tests.api.resp_node import command, turns
 
 
-def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
+def test_answered_clients_join_the_same_batch_as_waiting_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A turn costs every node of a cluster much more than an operation does."""
@@ -29,7 +29,7 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
             for client in clients[:2]:
                 client.send(command(b"SET", b"k", b"1"))
             await world.settle()
-            # However busy the machine is.
+            # A long window, so that the test passes however busy the machine is.
             monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
             clients[2].send(command(b"SET", b"k", b"2"))
             world.release_all()
@@ -44,8 +44,8 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
     asyncio.run(scenario())
 
 
-def test_nobody_is_waited_for_after_a_pause() -> None:
-    """A client that is silent for longer does not delay the next batch."""
+def test_idle_client_is_not_waited_for() -> None:
+    """A client that has been silent for a while does not delay the next batch."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -62,8 +62,8 @@ def test_nobody_is_waited_for_after_a_pause() -> None:
     asyncio.run(scenario())
 
 
-def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They cost the others a millisecond, and ever fewer of them."""
+def test_waiting_for_slow_clients_backs_off_exponentially(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each wait costs the other clients a millisecond, so waits become ever rarer."""
     monkeypatch.setattr(gathering, "_GATHER_S", 0.05)
 
     async def scenario() -> None:
@@ -83,15 +83,15 @@ def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pyte
                 await turns(5)
                 waited.append(len(world.submitted) == before)
                 await world.settle()
-            # After one in vain the next is not waited for, then two, then four: some 5 of 40.
+            # After a futile wait one round is skipped, then two, then four: about 5 waits in 40 rounds.
             assert waited[0]
             assert 2 <= sum(waited) <= 8
 
     asyncio.run(scenario())
 
 
-def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
-    """The wait that was set for a slow batch in flight ends with it."""
+def test_window_shortens_when_the_batch_in_flight_completes() -> None:
+    """The timer that was set for a slow batch in flight ends when that batch completes."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -148,7 +148,7 @@ class Crowd:
             await turns(3)
 
 
-def test_a_node_pauses_for_many_clients_once_it_knows_their_pace(monkeypatch):
+def test_node_pauses_for_many_clients_once_it_knows_their_arrival_rate(monkeypatch):
     monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
 
     async def scenario():
@@ -195,17 +195,16 @@ def test_a_pause_that_brings_no_client_is_the_last_one(monkeypatch):
 # Between sites.
 
 NEAR_MS = 0.1
-FAR_MS = 40
-"""One way, so a far site answers after 80 ms."""
-SITES = [[Constant(NEAR_MS if here == there else FAR_MS) for there in range(3)] for here in range(3)]
+REMOTE_MS = 40
+"""One-way latency, so a remote site responds after 80 ms."""
+SITES = [[Constant(NEAR_MS if here == there else REMOTE_MS) for there in range(3)] for here in range(3)]
 
 
 @pytest.mark.parametrize("nodes", [3, 6])
 @pytest.mark.parametrize(("r", "hops"), [(1, 0), (2, 1)], ids=["one copy", "a majority"])
-def test_a_request_that_waits_for_another_site_holds_no_other_back(nodes: int, r: int, hops: int) -> None:
-    """Reads of one copy, and of a majority, beside writes to all sites at the same nodes. With six nodes some
-    requests reach a node without the key, which sends them to its neighbour.
-    """
+def test_request_that_waits_for_a_remote_site_delays_no_other_request(nodes: int, r: int, hops: int) -> None:
+    """Reads with R=1 and R=2 run alongside writes to all sites, on the same nodes. With six nodes, some
+    requests reach a node that is no replica of the key and forwards them within its site."""
 
     async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(b"read", r=r)
@@ -213,10 +212,10 @@ def test_a_request_that_waits_for_another_site_holds_no_other_back(nodes: int, r
         await bed.client(bucket=b"read").fill([b"key %d" % number for number in range(100)])
         await bed.sleep(1)
         load = partial(bed.load, per_s=100, seconds=5, clients=100, site=0)
-        found, _ = await bed.together(
+        read_load, _ = await bed.together(
             load(Mixed(reads=1), bucket=b"read"), load(Mixed(reads=0), bucket=b"written")
         )
-        return found
+        return read_load
 
     reads = measure(scenario, steady(nodes=nodes, zones=3, sync="never"), link=SITES).reads
-    assert reads.quantile_ms(0.9) <= 4 * NEAR_MS + hops * 2 * FAR_MS + 0.01
+    assert reads.quantile_ms(0.9) <= 4 * NEAR_MS + hops * 2 * REMOTE_MS + 0.01

@@ -33,17 +33,16 @@ MIB = 1 << 20
 LOADING = b"-LOADING the node cannot serve data yet\r\n"
 
 
-# Waiting, and going on.
+# Waiting and resuming.
 
 
 @settings(max_examples=120)
 @given(CONVERSATIONS, st.integers(0, 2**32))
-def test_every_client_is_answered_in_order_whatever_is_decided_when(
+def test_replies_stay_in_order_whatever_the_order_of_completion(
     conversations: list[list[tuple[bytes, ...]]], seed: int
 ) -> None:
-    """However input is cut, and in whatever order other nodes let the coordinator answer: each client's
-    replies are those of its own commands in order.
-    """
+    """However the input is split, and in whatever order operations complete, each client gets the replies to
+    its own commands in order."""
     rng = random.Random(seed)
     config = configuration(
         resp={
@@ -81,7 +80,7 @@ def test_every_client_is_answered_in_order_whatever_is_decided_when(
 
 
 def test_nothing_of_a_client_runs_while_its_last_run_is_in_flight() -> None:
-    """Its next command may reach another coordinator: it would not see what this one has not finished."""
+    """Its next command may reach another coordinator, which would not see the unfinished write."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -104,8 +103,8 @@ def test_nothing_of_a_client_runs_while_its_last_run_is_in_flight() -> None:
     asyncio.run(scenario())
 
 
-def test_batches_and_runs_may_be_decided_in_any_order() -> None:
-    """A slow replica of one client's keys is not the others' delay."""
+def test_batches_and_runs_may_complete_in_any_order() -> None:
+    """A slow replica of one client's keys does not delay other clients."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -117,12 +116,12 @@ def test_batches_and_runs_may_be_decided_in_any_order() -> None:
                 await world.settle()
             assert world.submitted == [3, 3]
             assert len(world.held) == 6
-            # The last of the held ones first: its ECHO runs at once, the others still wait.
+            # Release the last one first: its ECHO runs at once, while the others still wait.
             for number in (5, 2, 3, 0, 4, 1):
                 expected = {number} | {n for n, client in enumerate(clients) if client.replies()}
                 held = [0, 1, 2, 3, 4, 5]
-                for gone in expected - {number}:
-                    held.remove(gone)
+                for released in expected - {number}:
+                    held.remove(released)
                 world.release(held.index(number))
                 await world.settle()
                 done = {n for n, client in enumerate(clients) if client.replies() == [OK, bulk(b"x")]}
@@ -132,7 +131,8 @@ def test_batches_and_runs_may_be_decided_in_any_order() -> None:
 
 
 def test_input_beyond_what_is_in_flight_is_bounded_and_stays_unread() -> None:
-    """A client may send for ever while a peer does not answer: it fills its socket, not this node."""
+    """A client may keep sending while a peer does not respond: that fills its socket, not the node's
+    memory."""
 
     async def scenario() -> None:
         async with running_held(configuration(resp={"pipeline_operations_max": 8})) as world:
@@ -159,8 +159,8 @@ def test_input_beyond_what_is_in_flight_is_bounded_and_stays_unread() -> None:
 
 
 @pytest.mark.parametrize("end", ["eof", "error", "quit", "kill", "lost"])
-def test_what_ends_a_connection_waits_for_what_is_in_flight(end: str) -> None:
-    """The answer that is owed comes first, then the end; who is gone is not waited for."""
+def test_close_waits_for_requests_in_flight(end: str) -> None:
+    """The pending reply is sent before the close, unless the connection is already lost."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -196,8 +196,8 @@ def test_what_ends_a_connection_waits_for_what_is_in_flight(end: str) -> None:
     asyncio.run(scenario())
 
 
-def test_error_and_commands_in_one_piece_with_a_run_in_flight_come_in_order() -> None:
-    """All of it arrives in the turn in which the run is sent out."""
+def test_protocol_error_in_the_same_read_as_a_run_is_answered_last() -> None:
+    """All input arrives in the turn in which the run is submitted."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -217,15 +217,15 @@ def test_error_and_commands_in_one_piece_with_a_run_in_flight_come_in_order() ->
                 await world.settle()
             assert client.replies()[:3] == [OK, b":1\r\n", bulk(b"1")]
             assert other.replies()[:1] == [OK]
-            for each in (client, other):
-                assert each.replies()[-1].startswith(b"-ERR Protocol error")
-                assert each.closed
+            for connection in (client, other):
+                assert connection.replies()[-1].startswith(b"-ERR Protocol error")
+                assert connection.closed
 
     asyncio.run(scenario())
 
 
-def test_stop_answers_what_is_in_flight_within_its_grace() -> None:
-    """A drain is not a reason for "unknown"; who is not answered in time is cut off."""
+def test_stop_answers_requests_in_flight_within_its_grace_period() -> None:
+    """A drain must not cause unknown outcomes; a client that is not answered in time is cut off."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -242,7 +242,7 @@ def test_stop_answers_what_is_in_flight_within_its_grace() -> None:
                 world.release()
                 await world.settle()
             await stopping
-            # What was in flight is answered, what came behind it is not run.
+            # Commands in flight are answered; those queued behind them are not run.
             assert clients[0].replies() == [OK] * 1024
             assert len(clients[1].replies()) == 1
             assert all(client.closed and not client.transport.aborted for client in clients)
@@ -263,8 +263,8 @@ def test_stop_answers_what_is_in_flight_within_its_grace() -> None:
     asyncio.run(late())
 
 
-def test_client_that_does_not_read_and_waits_goes_on_once_both_are_over() -> None:
-    """Two reasons to stand still; the one that ends first must not let it go."""
+def test_client_blocked_on_output_and_on_a_batch_resumes_only_after_both() -> None:
+    """The connection is paused for two reasons; the one that ends first must not resume it."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -296,18 +296,18 @@ def test_client_that_does_not_read_and_waits_goes_on_once_both_are_over() -> Non
 def test_answers_of_later_turns_reach_real_sockets(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    """The direct way to the socket is the same as within a turn."""
+    """Delayed replies use the same direct write to the socket as replies within a turn."""
 
     async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             loop = asyncio.get_running_loop()
 
-            def let_go() -> None:
+            def release_forever() -> None:
                 world.release_all()
-                ticking[0] = loop.call_soon(let_go)
+                ticking[0] = loop.call_soon(release_forever)
 
-            ticking = [loop.call_soon(let_go)]
+            ticking = [loop.call_soon(release_forever)]
             words = [(b"SET", b"k%d" % n, b"v" * n) for n in range(300)] + [
                 (b"GET", b"k%d" % n) for n in range(300)
             ]
@@ -321,10 +321,9 @@ def test_answers_of_later_turns_reach_real_sockets(
 
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "in a later turn"])
-def test_batch_that_was_cut_leaves_nothing_in_flight(later: bool) -> None:
-    """Runs of which nothing was done are given back whole: counted all the same, they would make every later
-    turn wait for them.
-    """
+def test_truncated_batch_leaves_nothing_in_flight(later: bool) -> None:
+    """Runs that were not started are returned whole. If they still counted as in flight, every later turn
+    would wait for them."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -350,7 +349,7 @@ def test_batch_that_was_cut_leaves_nothing_in_flight(later: bool) -> None:
 
 
 class Scripted:
-    """Takes the place of ``submit``: the test says what becomes of each operation."""
+    """Replaces ``submit``, so that the test decides the outcome of each operation."""
 
     def __init__(self, world: HeldWorld) -> None:
         self.batches: list[tuple[columns.Batch, list[int], Done]] = []
@@ -367,8 +366,8 @@ class Scripted:
         done(batch, range(len(stops)))
 
 
-def test_missed_quorums_are_told_operation_by_operation() -> None:
-    """Refused and unknown are different answers, and each operation has its own."""
+def test_missed_quorums_are_reported_per_operation() -> None:
+    """ "Refused" and "unknown" are different outcomes, and each operation has its own."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -396,12 +395,12 @@ def test_missed_quorums_are_told_operation_by_operation() -> None:
     asyncio.run(scenario())
 
 
-def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
-    """By then the batch's memory holds what others have sent in later turns."""
+def test_operation_left_by_a_batch_is_retried_with_its_original_arguments() -> None:
+    """By then the batch's buffers hold what other clients sent in later turns."""
 
     async def scenario() -> None:
         async with running_held() as world:
-            plain = world.server.batcher._submit
+            real_submit = world.server.batcher._submit
             scripted, client, other = Scripted(world), world.connect(), world.connect()
             client.send(
                 command(b"SET", b"key", b"value")
@@ -411,7 +410,7 @@ def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
                 + command(b"ECHO", b"x")
             )
             await world.settle()
-            world.server.batcher._submit = plain  # type: ignore[method-assign]
+            world.server.batcher._submit = real_submit  # type: ignore[method-assign]
             for number in range(20):
                 assert await other.call(b"SET", b"noise%d" % number, bytes(100)) == OK
             again = columns.AGAIN
@@ -426,7 +425,7 @@ def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
 
 
 class CountingLoop(asyncio.SelectorEventLoop):
-    """Counts what the server has it make. Time stands still: the server's tick would make a timer."""
+    """Counts tasks, futures and timers. Time is frozen, because the server's tick would create a timer."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -454,8 +453,8 @@ class CountingLoop(asyncio.SelectorEventLoop):
 
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "in a later turn"])
-def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) -> None:
-    """The cost of an operation is in the kernels: 6400 of them make no more than one does."""
+def test_no_task_future_timer_or_exception_is_created_per_operation(later: bool) -> None:
+    """Per-operation work happens in the kernels: 6400 operations create no more of these than one does."""
     raised: list[str] = []
 
     def trace(frame: Any, event: str, argument: Any) -> Any:
@@ -463,7 +462,7 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
             raised.append(f"{frame.f_code.co_filename}:{frame.f_lineno} {argument[0]}")
         return trace
 
-    def let_go(world: HeldWorld, clients: list[Client]) -> None:
+    def release_held(world: HeldWorld, clients: list[Client]) -> None:
         while world.held:
             world.release()
 
@@ -485,10 +484,10 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
                     client.send(pipeline)
                 for _ in range(5):
                     await asyncio.sleep(0)
-                    let_go(world, clients)
+                    release_held(world, clients)
                 sys.settrace(None)
                 assert loop.made == made
-                # Those of the turns, and of this test's own waiting.
+                # The calls that schedule turns, and those of this test's own sleeps.
                 assert loop.calls - calls < 20
                 assert raised == []
                 for client in clients:
@@ -498,7 +497,7 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
 
 
 def test_small_batches_in_flight_keep_little_memory() -> None:
-    """Each has the room that the last ones needed, which a great one among them raises only for a while."""
+    """A batch is sized like the recent ones, and a large batch raises that size only for a while."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -511,12 +510,14 @@ def test_small_batches_in_flight_keep_little_memory() -> None:
             for client in clients:
                 client.send(command(b"SET", b"k", rng.randbytes(100)))
                 await world.settle()
-            kept = 0
-            for let_go in world.held:
-                batch = let_go.args[1]  # type: ignore[attr-defined]
-                columns_kept = [getattr(batch, name) for name in dir(batch) if name[0] != "_"]
-                kept += sum(sys.getsizeof(one) for one in columns_kept if isinstance(one, bytes | bytearray))
-            assert kept < 50 * 5000
+            retained_bytes = 0
+            for completion in world.held:
+                batch = completion.args[1]  # type: ignore[attr-defined]
+                attributes = [getattr(batch, name) for name in dir(batch) if name[0] != "_"]
+                retained_bytes += sum(
+                    sys.getsizeof(column) for column in attributes if isinstance(column, bytes | bytearray)
+                )
+            assert retained_bytes < 50 * 5000
             world.release_all()
             assert all(client.replies()[-1] == OK for client in clients)
 
@@ -527,7 +528,7 @@ def test_small_batches_in_flight_keep_little_memory() -> None:
 
 
 def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
-    """Clients wait and ask again; later a missed quorum is each request's own outcome."""
+    """Clients wait and retry on LOADING; later, a missed quorum is the outcome of the individual request."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -559,8 +560,8 @@ def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
 # Commands that wait.
 
 
-def test_commands_wait_each_for_itself() -> None:
-    """A command in flight is its connection's matter; EXEC's commands run in order behind each other."""
+def test_command_in_flight_blocks_only_its_own_connection() -> None:
+    """The commands of an EXEC run in order, one after the other."""
 
     async def scenario() -> None:
         async with running_held() as world:
@@ -591,7 +592,7 @@ def test_commands_wait_each_for_itself() -> None:
 
 
 def test_two_appends_on_one_coordinator_are_serial() -> None:
-    """Nothing comes between the read that a write is made from and its storing."""
+    """No other write comes between the read and the write of a read-modify-write."""
 
     async def scenario() -> None:
         async with running_held() as world:

@@ -1,4 +1,4 @@
-"""Commands of clients with limits: what each counts, and how those beyond are refused."""
+"""Metering of clients with quotas: what each command costs, and how commands over the limit are refused."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ def words_of(text: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("text", PLAIN, ids=bytes.decode)
-def test_a_command_counts_in_a_batch_as_by_itself(text: bytes) -> None:
+def test_command_costs_the_same_in_a_batch_as_alone(text: bytes) -> None:
     words = words_of(text)
     batch = columns.Batch()
     assert resp.add_command(batch, b"\x010", words)
     first = batch.count
     assert resp.add_command(batch, b"\x010", words)
-    wanted = table.COMMANDS[words[0].lower()].requests(words)
-    assert requests_in(batch, first) == wanted
-    assert requests_in(batch, 0) == 2 * wanted
+    expected = table.COMMANDS[words[0].lower()].requests(words)
+    assert requests_in(batch, first) == expected
+    assert requests_in(batch, 0) == 2 * expected
     assert requests_in(batch, batch.count) == 0
 
 
@@ -73,13 +73,13 @@ async def limited(cluster: Cluster, bucket: bytes = b"shop", **limits: Any) -> N
 
 
 async def pipeline(client: NodeClient, *texts: bytes) -> list[bytes]:
-    """Replies to commands that come together."""
+    """Send the commands as one pipeline, and return their replies."""
     before = len(client.replies())
     client.send(b"".join(text + b"\r\n" for text in texts))
     return (await client.wait(before + len(texts)))[before:]
 
 
-def test_a_pipeline_gets_its_replies_in_order_up_to_the_limit_and_refusals_behind() -> None:
+def test_pipeline_is_served_up_to_the_limit_and_throttled_after_it() -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             client = await limited(cluster, requests_per_second=10)
@@ -90,14 +90,14 @@ def test_a_pipeline_gets_its_replies_in_order_up_to_the_limit_and_refusals_behin
             await cluster.pass_s(1.1)
             assert await client.call(b"GET", b"k9") == b"$1\r\nv\r\n"
             assert await client.call(b"GET", b"k10") == b"$-1\r\n"
-            # Others are not concerned.
+            # Clients in other buckets are not affected.
             other = cluster.connect("n1")
             assert await pipeline(other, *[b"SET k v"] * 40) == [OK] * 40
 
     run(scenario())
 
 
-def test_commands_that_no_batch_takes_count_as_well() -> None:
+def test_unbatched_commands_are_metered_too() -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             client = await limited(cluster, requests_per_second=10)
@@ -110,7 +110,7 @@ def test_commands_that_no_batch_takes_count_as_well() -> None:
 
 
 @pytest.mark.parametrize("text", [b"GET k", b"HGETALL h"])
-def test_whoever_asks_again_at_once_is_heard_ten_times_a_second(text: bytes) -> None:
+def test_throttled_client_that_retries_at_once_gets_ten_replies_per_second(text: bytes) -> None:
     async def scenario() -> None:
         async with Cluster(1, has_limits=True) as cluster:
             client = await limited(cluster, requests_per_second=1)
@@ -120,7 +120,7 @@ def test_whoever_asks_again_at_once_is_heard_ten_times_a_second(text: bytes) -> 
                 (reply,) = await pipeline(client, text)
             assert reply.startswith(b"-THROTTLED")
             assert 0.8 < cluster.loop.time() - began_s < 1.2
-            # What comes meanwhile waits, and is answered in order; the end of the client, too.
+            # Input that arrives during the delay waits and is answered in order, as is the client's EOF.
             client.send(b"PING\r\n" * 3 + text + b"\r\n")
             client.shut_writing()
             replies = (await client.wait(15))[-4:]
@@ -130,7 +130,7 @@ def test_whoever_asks_again_at_once_is_heard_ten_times_a_second(text: bytes) -> 
     run(scenario())
 
 
-def test_a_transaction_passes_as_a_whole_or_not_at_all() -> None:
+def test_transaction_is_admitted_or_throttled_as_a_whole() -> None:
     async def scenario() -> None:
         async with Cluster(1, has_limits=True) as cluster:
             client = await limited(cluster, requests_per_second=10)
@@ -142,7 +142,7 @@ def test_a_transaction_passes_as_a_whole_or_not_at_all() -> None:
             assert all(reply.startswith(b"-THROTTLED") for reply in replies[3:])
             await cluster.pass_s(1.1)
             assert await pipeline(client, b"MGET a b") == [b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n"]
-            # From another bucket, too.
+            # Also if the transaction begins in another bucket.
             other = cluster.connect("n1")
             await pipeline(client, *[b"GET a"] * 20)
             replies = await pipeline(
@@ -154,7 +154,7 @@ def test_a_transaction_passes_as_a_whole_or_not_at_all() -> None:
     run(scenario())
 
 
-def test_a_full_bucket_takes_reads_and_deletes_only() -> None:
+def test_full_bucket_accepts_only_reads_and_deletes() -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             client = await limited(cluster, bytes_max=10_000)
@@ -178,7 +178,7 @@ def test_a_full_bucket_takes_reads_and_deletes_only() -> None:
     run(scenario())
 
 
-def test_limits_of_a_user_follow_the_user_to_each_bucket_and_end_when_they_are_taken_away() -> None:
+def test_user_limits_apply_in_every_bucket_until_they_are_removed() -> None:
     async def scenario() -> None:
         async with Cluster(1, has_limits=True, secret=b"0123456789abcdef") as cluster:
             users = cluster.node("n1").users

@@ -1,4 +1,4 @@
-"""Commands with several keys, of which a batch can do some and not others."""
+"""Multi-key commands of which a batch can complete only some keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.api.resp_node import OK, array, bulk, command, configuration
 from tests.commands.messages import full_disk
 
 
-def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
+def test_multi_key_commands_of_several_clients_share_one_batch() -> None:
     async def scenario() -> None:
         async with running_held(configuration(limits={"value_bytes_max": 1000})) as world:
             world.node.batches.has_others = world.holds = True
@@ -29,7 +29,7 @@ def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
             assert await clients[0].call(b"MGET", b"k0", b"l1", b"l2") == array(
                 [bulk(b"1"), bulk(b"2"), bulk(b"2")]
             )
-            # None of it is done.
+            # One oversized value refuses the whole MSET.
             reply = await clients[0].call(b"MSET", b"n", b"1", b"k0", b"x" * 1001)
             assert reply.startswith(b"-LIMIT a value of 1001 bytes")
             assert await clients[1].call(b"EXISTS", b"n") == b":0\r\n"
@@ -37,26 +37,27 @@ def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
     asyncio.run(scenario())
 
 
-def test_bytes_behind_the_last_operation_are_no_part_of_its_command() -> None:
-    """The spare room of a column holds old bytes. A LOOK with a DELETE behind it would be a DEL."""
+def test_stale_bytes_after_the_last_operation_are_not_part_of_its_command() -> None:
+    """The spare capacity of a column holds old bytes. A LOOK followed by a DELETE would be a DEL."""
 
     async def scenario() -> None:
         async with running_held() as world:
 
-            def soiled(batch: columns.Batch, stops: list[int], done: Any) -> None:
+            def submit_with_stale_byte(batch: columns.Batch, stops: list[int], done: Any) -> None:
                 batch.kinds[batch.count : batch.count + 1] = bytes((columns.DELETE,))
                 batch.link()
                 batch.status[0], batch.errors = columns.FAILED, {0: Unavailable("nothing was read")}
                 done(batch, [0])
 
-            world.server.batcher._submit = soiled
+            world.server.batcher._submit = submit_with_stale_byte
             assert await world.connect().call(b"EXISTS", b"k") == b"-UNAVAILABLE nothing was read\r\n"
 
     asyncio.run(scenario())
 
 
 async def fill(world: HeldWorld, *keys: bytes) -> None:
-    """Give keys values that are too large for one batch, so it leaves the operations behind the first one."""
+    """Give the keys values too large for one batch, so that it leaves the operations after the first
+    undone."""
     client = world.connect()
     for key in keys:
         assert await client.call(b"SET", key, bytes(1000)) == OK
@@ -65,7 +66,7 @@ async def fill(world: HeldWorld, *keys: bytes) -> None:
     world.submitted.clear()
 
 
-def test_second_try_writes_only_what_is_not_done() -> None:
+def test_retry_writes_only_the_remaining_keys() -> None:
     """A value that another client has replaced meanwhile would come back as a sibling."""
 
     async def scenario() -> None:
@@ -82,10 +83,10 @@ def test_second_try_writes_only_what_is_not_done() -> None:
             assert client.replies() == []
             world.holds = False
             assert await other.call(b"SET", b"a", b"replaced") == OK
-            done = [world.record(key).encoded for key in (b"a", b"b")]
+            written = [world.record(key).encoded for key in (b"a", b"b")]
             world.release_all()
             assert await client.wait(1) == [OK]
-            assert [world.record(key).encoded for key in (b"a", b"b")] == done
+            assert [world.record(key).encoded for key in (b"a", b"b")] == written
             assert await other.call(b"MGET", b"a", b"full", b"b", b"filled") == array(
                 [bulk(b"replaced"), bulk(b"5"), bulk(b"3"), bulk(b"4")]
             )
@@ -93,14 +94,14 @@ def test_second_try_writes_only_what_is_not_done() -> None:
     asyncio.run(scenario())
 
 
-def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
-    """The error is true only of the keys that were tried again."""
+def test_error_of_a_retry_says_that_other_keys_may_have_been_written() -> None:
+    """The error applies only to the keys that were retried."""
 
     async def scenario() -> None:
         async with running_held() as world:
             client = world.connect()
             await fill(world, b"full", b"filled")
-            # Handlers store their records in this way, and batches in another.
+            # Command handlers store records through commit_batch; batches use another path.
             world.node.store.commit_batch = full_disk
             assert await client.call(b"MSET", b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4") == (
                 b"-OOM the disk is full; writes to the other keys may have been applied\r\n"
@@ -110,7 +111,7 @@ def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
     asyncio.run(scenario())
 
 
-def test_second_try_counts_as_the_same_command() -> None:
+def test_retry_counts_as_the_same_command() -> None:
     async def scenario() -> None:
         async with running_held() as world:
             world.node.batches.has_others = True

@@ -40,7 +40,7 @@ def test_first_key(data: bytes, key: bytes | None) -> None:
     assert first_key(data) == key
 
 
-def test_client_with_the_right_map_is_never_redirected_and_nothing_is_passed_on() -> None:
+def test_client_with_the_right_map_is_never_redirected_and_nothing_is_forwarded() -> None:
     async def scenario() -> None:
         async with slot_cluster(6) as cluster:
             owners = await cluster.client("n1").owners()
@@ -55,7 +55,7 @@ def test_client_with_the_right_map_is_never_redirected_and_nothing_is_passed_on(
     run(scenario())
 
 
-def test_client_with_another_map_gets_two_hints_a_second_and_is_served_otherwise() -> None:
+def test_client_with_a_stale_map_gets_moved_twice_per_second_and_is_otherwise_served() -> None:
     async def scenario() -> None:
         async with slot_cluster(5) as cluster:
             client = cluster.client("n1")
@@ -108,7 +108,7 @@ def test_no_command_overtakes_one_that_was_redirected(piece_bytes: int, tagged: 
     run(scenario())
 
 
-def test_transaction_gets_no_hint_unless_its_key_had_one() -> None:
+def test_transaction_is_redirected_only_if_its_key_was_redirected_before() -> None:
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
             client = cluster.client("n1")
@@ -126,8 +126,8 @@ def test_transaction_gets_no_hint_unless_its_key_had_one() -> None:
     run(scenario())
 
 
-def test_hint_never_leads_to_a_node_that_is_down() -> None:
-    """And no hint is given while other nodes may have another map."""
+def test_moved_never_points_to_a_node_that_is_down() -> None:
+    """MOVED is also withheld while other nodes may have a different slot map."""
 
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
@@ -146,8 +146,8 @@ def test_hint_never_leads_to_a_node_that_is_down() -> None:
     run(scenario())
 
 
-def test_marks_are_few_and_end() -> None:
-    """Also on a connection that always has a request in flight."""
+def test_redirected_keys_are_limited_in_number_and_expire() -> None:
+    """Even on a connection that always has a request in flight."""
 
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
@@ -180,7 +180,7 @@ def test_marks_are_few_and_end() -> None:
     ],
 )
 @pytest.mark.parametrize("size", [1, 10_000])
-def test_pipeline_gets_a_hint_only_if_its_library_repeats_single_commands(
+def test_pipeline_is_redirected_only_if_its_library_retries_single_commands(
     library: bytes, takes_moved: bool, size: int
 ) -> None:
     async def scenario() -> None:
@@ -195,8 +195,8 @@ def test_pipeline_gets_a_hint_only_if_its_library_repeats_single_commands(
 
 
 @pytest.mark.parametrize("change", ["time passes", "requests overlap"])
-def test_command_between_pipelines_gets_no_hint(change: str) -> None:
-    """The client may have formed its next pipeline by the old map, and would fail it by the new one."""
+def test_command_between_pipelines_is_not_redirected(change: str) -> None:
+    """The client may have built its next pipeline with the old map, and would fail it under the new one."""
 
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
@@ -222,7 +222,7 @@ def test_command_between_pipelines_gets_no_hint(change: str) -> None:
 
 
 @pytest.mark.parametrize("others", [1, 40])
-def test_no_command_overtakes_on_a_further_key_of_a_redirected_one(others: int) -> None:
+def test_no_command_overtakes_a_redirected_one_on_any_of_its_keys(others: int) -> None:
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
             client = cluster.client("n1")
@@ -230,7 +230,10 @@ def test_no_command_overtakes_on_a_further_key_of_a_redirected_one(others: int) 
             keys = [b"{%b}" % key, *(b"other %d" % number for number in range(others - 1))]
             hint = moved(key, "n2")
             assert (
-                await client.call(b"MSET", key, b"1", *(word for it in keys for word in (it, b"1"))) == hint
+                await client.call(
+                    b"MSET", key, b"1", *(word for extra_key in keys for word in (extra_key, b"1"))
+                )
+                == hint
             )
             assert await client.call(b"SET", keys[0], b"2") == hint
 

@@ -1,4 +1,4 @@
-"""Maps follow the layout and the nodes that are up."""
+"""Slot maps follow the layout and the set of live nodes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_node_without_the_port_is_in_no_map() -> None:
     run(scenario())
 
 
-def test_map_is_made_once_for_each_change() -> None:
+def test_map_is_built_once_per_change() -> None:
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
             server = cluster.lives["n1"].server
@@ -71,7 +71,7 @@ def test_map_is_made_once_for_each_change() -> None:
     run(scenario())
 
 
-def test_address_for_all_hosts_becomes_the_host_that_the_client_has_reached() -> None:
+def test_wildcard_address_is_replaced_by_the_host_that_the_client_connected_to() -> None:
     async def scenario() -> None:
         async with slot_cluster(1) as cluster:
             server = cluster.lives["n1"].server
@@ -144,14 +144,14 @@ LOCAL = "127.0.0.1"
         ),
     ],
 )
-def test_map_has_the_addresses_that_lead_a_client_to_their_nodes(
+def test_map_lists_only_addresses_that_the_client_can_use(
     places: list[tuple[str, ...]], host: str, addresses: list[str]
 ) -> None:
     async def scenario() -> None:
-        named = {f"n{number}": place for number, place in enumerate(places, 1)}
+        named = {f"n{number}": texts for number, texts in enumerate(places, 1)}
         async with slot_cluster(len(places), places=named) as cluster:
             assert [
-                it.endpoint for it in cluster.server("n1").cluster.map_of(b"0", host).masters
+                master.endpoint for master in cluster.server("n1").cluster.map_of(b"0", host).masters
             ] == addresses
 
     run(scenario())
