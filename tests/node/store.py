@@ -1,4 +1,4 @@
-"""Store on an engine in memory, without a node around them."""
+"""A ``Store`` on an in-memory engine, without a node around it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 
 EVERYTHING = (1 << 64) - 1
-"""The horizon of a node that is alone."""
+"""The purge horizon of a standalone node."""
 BUCKET = b"0"
 GET, SET = columns.GET, columns.SET
 HORIZON_MS = 86_400_000
@@ -58,7 +58,7 @@ def record_of(store: Store, key: bytes, *element: bytes) -> Record:
 
 
 def put(store: Store, key: bytes, payload: bytes | None, expires_at_ms: int = -1) -> None:
-    """A write, or a delete where there is no payload."""
+    """Write a value, or delete the key if the payload is ``None``."""
     record = record_of(store, key)
     if payload is None:
         record.delete()
@@ -79,7 +79,7 @@ def add(store: Store, key: bytes, kind: int, members: dict[bytes, bytes]) -> Non
 
 
 def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> PendingBatch:
-    """A batch that this node has done its part of; keys in ``stored`` had a value before."""
+    """A batch that this node has applied locally. The keys in ``stored`` had a value before."""
     store = store_of(HandClock())
     for key in stored:
         put(store, key, b"before")
@@ -97,22 +97,22 @@ def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) ->
 
 def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:
     """Write the same keys at each node, and return the records of each."""
-    found = []
+    records = []
     for one in store:
         for number in range(keys):
             put(one, b"k%d" % number, b"%x" % one.actor)
-        found.append(
+        records.append(
             [(entry.digest, entry.name, entry.value) for entry in one.engine.scan(b"", b"\xff" * 16, 99)]
         )
-    return found
+    return records
 
 
 def separate_store(count: int) -> list[Store]:
     """The stores of several nodes, each with its own actor."""
-    made = [store_of(HandClock()) for _ in range(count)]
-    for number, one in enumerate(made):
-        one.actor += 2 * number
-    return made
+    stores = [store_of(HandClock()) for _ in range(count)]
+    for number, store in enumerate(stores):
+        store.actor += 2 * number
+    return stores
 
 
 def collection_collector(store: Store, horizon_ms: int = HORIZON_MS, **options: Any) -> CollectionCollector:

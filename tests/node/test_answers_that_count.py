@@ -1,4 +1,5 @@
-"""Answers by which clients decide what to do next: while all nodes are up, no two are told the same."""
+"""Replies that clients act on, as of INCR or SETNX: while all nodes are up, concurrent updates are
+serialized."""
 
 from __future__ import annotations
 
@@ -14,8 +15,8 @@ from tests.node.cluster import Cluster, run
 KEYS = [b"key-%d" % number for number in range(12)]
 
 
-async def told(cluster: Cluster, commands: Sequence[Sequence[bytes]]) -> list[list[bytes]]:
-    """What each node's client is told of each key, where all send at once and each has words of its own."""
+async def replies_by_key(cluster: Cluster, commands: Sequence[Sequence[bytes]]) -> list[list[bytes]]:
+    """Send one command per node concurrently, for every key. Return the sorted replies for each key."""
     clients = [cluster.connect(name) for name in cluster.names[: len(commands)]]
     for client, words in zip(clients, commands, strict=True):
         client.send(b"".join(command(words[0], key, *words[1:]) for key in KEYS))
@@ -47,7 +48,7 @@ CASES = {
 @pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("name", CASES)
-def test_clients_of_three_nodes_are_told_different_things(name: str, nodes: int) -> None:
+def test_concurrent_updates_at_three_nodes_reply_as_if_serial(name: str, nodes: int) -> None:
     commands, expected = CASES[name]
 
     async def scenario() -> None:
@@ -55,37 +56,39 @@ def test_clients_of_three_nodes_are_told_different_things(name: str, nodes: int)
             rng = random.Random(nodes)
             for delay in (None, lambda: rng.uniform(0.0001, 0.003)):
                 cluster.delay = delay
-                assert await told(cluster, commands) == [expected] * len(KEYS)
+                assert await replies_by_key(cluster, commands) == [expected] * len(KEYS)
                 cluster.delay = None
-                await told(cluster, [[b"DEL"]])
+                await replies_by_key(cluster, [[b"DEL"]])
 
     run(scenario())
 
 
-def test_a_value_is_handed_out_once() -> None:
+def test_getset_and_getdel_return_each_old_value_once() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await told(cluster, [[b"SET", b"0"]])
+            await replies_by_key(cluster, [[b"SET", b"0"]])
             # Each value has one successor, so the old values of a chain are all different.
-            found = await told(cluster, [[b"GETSET", b"1"], [b"GETSET", b"2"], [b"SET", b"3", b"GET"]])
+            found = await replies_by_key(
+                cluster, [[b"GETSET", b"1"], [b"GETSET", b"2"], [b"SET", b"3", b"GET"]]
+            )
             for of_key in found:
                 assert len(set(of_key)) == 3, of_key
                 assert bulk(b"0") in of_key, of_key
-            left = [reply for (reply,) in await told(cluster, [[b"GET"]])]
-            found = await told(cluster, [[b"GETDEL"]] * 3)
-            assert found == [sorted([bulk(None), bulk(None), reply]) for reply in left]
+            last_values = [reply for (reply,) in await replies_by_key(cluster, [[b"GET"]])]
+            found = await replies_by_key(cluster, [[b"GETDEL"]] * 3)
+            assert found == [sorted([bulk(None), bulk(None), reply]) for reply in last_values]
 
     run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("seed", range(3))
-def test_numbers_are_told_once_whatever_else_is_in_the_pipelines(nodes: int, seed: int) -> None:
-    """Each number is greater than those that its client was told before, and each client sees its own."""
+def test_increments_return_each_number_once_in_mixed_pipelines(nodes: int, seed: int) -> None:
+    """Each client's numbers increase, and each client reads its own increments."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
-        told: dict[bytes, list[int]] = {key: [] for key in KEYS}
+        replies_by_key: dict[bytes, list[int]] = {key: [] for key in KEYS}
 
         async def count(cluster: Cluster, name: str) -> None:
             client, last, seen = cluster.connect(name), dict.fromkeys(KEYS, 0), 0
@@ -94,8 +97,8 @@ def test_numbers_are_told_once_whatever_else_is_in_the_pipelines(nodes: int, see
                     (rng.choice((b"INCR", b"INCR", b"GET", b"EXPIRE", b"INCRBY")), rng.choice(KEYS[:4]))
                     for _ in range(rng.randint(1, 12))
                 ]
-                more = {b"INCRBY": [b"1"], b"EXPIRE": [b"1000"]}
-                client.send(b"".join(command(word, key, *more.get(word, [])) for word, key in sent))
+                arguments = {b"INCRBY": [b"1"], b"EXPIRE": [b"1000"]}
+                client.send(b"".join(command(word, key, *arguments.get(word, [])) for word, key in sent))
                 replies = (await client.wait(seen + len(sent)))[seen:]
                 seen += len(sent)
                 for (word, key), reply in zip(sent, replies, strict=True):
@@ -105,12 +108,12 @@ def test_numbers_are_told_once_whatever_else_is_in_the_pipelines(nodes: int, see
                         number = int(reply[1:])
                         assert number > last[key], (key, replies)
                         last[key] = number
-                        told[key].append(number)
+                        replies_by_key[key].append(number)
 
         async with Cluster(nodes) as cluster:
             cluster.delay = lambda: rng.uniform(0.0001, 0.002)
             await asyncio.gather(*(count(cluster, name) for name in cluster.names * 2))
-        for key, numbers in told.items():
+        for key, numbers in replies_by_key.items():
             assert sorted(numbers) == list(range(1, len(numbers) + 1)), key
 
     run(scenario())

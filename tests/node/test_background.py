@@ -1,4 +1,4 @@
-"""Background jobs: they outlive their errors, and a stop ends them all."""
+"""Background jobs survive their errors, and a stop ends them all."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from sadik.node.background import BackgroundJob, BackgroundRunner
 from sadik.node.throttle import Throttle, ThrottleController
 
 
-def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
-    """Cause: only errors of the storage were expected; any other ended the job unseen, and came out of the
-    node's stop, which then neither synced nor closed anything. Cure: every error is counted and waited out.
-    """
+def test_job_continues_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
+    """Regression: only storage errors were caught. Any other silently ended the job, and was raised by the
+    node's stop, which then neither synced nor closed anything. Now every error is counted and retried after a
+    backoff."""
     monkeypatch.setattr(background, "_RETRY_WAITS", Backoff(0, 0))
 
     async def scenario() -> tuple[int, str]:

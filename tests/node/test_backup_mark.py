@@ -28,20 +28,20 @@ ENVIRONMENT = SimpleNamespace(
 )
 
 
-def started(place):
-    return closing(open_directory(build({"data": str(place)}), ENVIRONMENT, None, ALL_FEATURES))
+def open_data(directory):
+    return closing(open_directory(build({"data": str(directory)}), ENVIRONMENT, None, ALL_FEATURES))
 
 
-def files_of(place):
-    found = [path for path in place.rglob("*") if path.is_file() and path.name != "LOCK"]
+def files_of(directory):
+    found = [path for path in directory.rglob("*") if path.is_file() and path.name != "LOCK"]
     return {path: path.read_bytes() for path in found}
 
 
 @pytest.fixture
-def places(tmp_path):
+def directories(tmp_path):
     """A data directory whose key was overwritten after a backup, and the node's directory in that backup."""
     data, backup = tmp_path / "data", tmp_path / "monday" / "n1"
-    with started(data) as directory:
+    with open_data(data) as directory:
         directory.engine.put(KEY, b"key", b"backed up")
         for log, engine in (("log", directory.engine), ("hints", directory.hint_engine)):
             (backup / log).mkdir(parents=True)
@@ -59,56 +59,59 @@ def places(tmp_path):
     return data, backup
 
 
-def over(data, backup):
+def copy_over(data, backup):
     shutil.copytree(backup, data, dirs_exist_ok=True)
 
 
-def without_replacing(data, backup):
+def copy_without_replacing(data, backup):
     shutil.copy(backup / "FROM-BACKUP", data)
 
 
-def over_another_engine(data, backup):
+def copy_over_another_engine(data, backup):
     (data / "log").rename(data / "lmdb")
     shutil.rmtree(data / "hints")
-    over(data, backup)
+    copy_over(data, backup)
 
 
 @pytest.mark.parametrize(
     ("copy", "cause"),
     [
-        (over, r"copied over existing data: .*/log/\d+\.segment is not part"),
-        (without_replacing, "copied over existing data: .*/log/MANIFEST is not part"),
-        (over_another_engine, "copied over existing data: .*/lmdb is not part"),
-        (lambda data, backup: over(data / "n1", backup), "nested inside .*/data/n1, .* move .*/data away"),
-        (lambda data, backup: over(data / "n1~2", backup), "must be the subdirectory process-2"),
-        (lambda data, backup: over(data, backup.parent), "the backup of a whole cluster"),
+        (copy_over, r"copied over existing data: .*/log/\d+\.segment is not part"),
+        (copy_without_replacing, "copied over existing data: .*/log/MANIFEST is not part"),
+        (copy_over_another_engine, "copied over existing data: .*/lmdb is not part"),
+        (
+            lambda data, backup: copy_over(data / "n1", backup),
+            "nested inside .*/data/n1, .* move .*/data away",
+        ),
+        (lambda data, backup: copy_over(data / "n1~2", backup), "must be the subdirectory process-2"),
+        (lambda data, backup: copy_over(data, backup.parent), "the backup of a whole cluster"),
     ],
 )
-def test_a_wrong_copy_is_refused_with_its_cause(places, copy, cause):
-    data, backup = places
+def test_a_wrong_copy_is_refused_with_its_cause(directories, copy, cause):
+    data, backup = directories
     copy(data, backup)
     before = files_of(data)
     for _ in range(2):
         with pytest.raises(WrongFormat, match=cause):
-            started(data)
+            open_data(data)
     assert files_of(data) == before
 
 
-def test_a_right_copy_starts_again_after_a_start_that_has_left_the_mark(places):
-    data, backup = places
+def test_correct_copy_starts_again_after_a_start_that_left_the_backup_mark(directories):
+    data, backup = directories
     shutil.rmtree(data)
-    over(data, backup)
+    copy_over(data, backup)
     for value in (b"backed up", b"of the first start"):
-        with started(data) as directory:
+        with open_data(data) as directory:
             assert (directory.is_from_backup(), directory.engine.get(KEY)) == (True, value)
             directory.engine.put(KEY, b"key", b"of the first start")
-    over(data, backup)
+    copy_over(data, backup)
     with pytest.raises(WrongFormat, match="copied over existing data"):
-        started(data)
+        open_data(data)
 
 
-def test_a_whole_backup_may_be_kept_in_a_subdirectory(places):
-    data, backup = places
-    over(data / "monday", backup.parent)
-    with started(data) as directory:
+def test_a_whole_backup_may_be_kept_in_a_subdirectory(directories):
+    data, backup = directories
+    copy_over(data / "monday", backup.parent)
+    with open_data(data) as directory:
         assert directory.engine.get(KEY) == b"later"

@@ -1,4 +1,4 @@
-"""A bucket's time to live holds for all that begins in it, at whichever node it is written."""
+"""A bucket's TTL applies to every key created in it, whichever node coordinates the write."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import msgspec
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-def test_whatever_begins_in_a_bucket_expires() -> None:
-    """Keys are coordinated by other nodes, too, which took a HSET for malformed."""
+def test_new_keys_of_every_type_get_the_bucket_ttl() -> None:
+    """Regression: other nodes coordinate some of the keys, and used to reject such an HSET as malformed."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:

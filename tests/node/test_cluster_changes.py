@@ -1,4 +1,4 @@
-"""What changes while data, hints and deletes are there: layouts, a bucket's N, the horizon."""
+"""Changes of the layout, a bucket's N and the purge horizon, while data, hints and tombstones exist."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from sadik.errors import InvalidRequest
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import GET, SET, Cluster, run
 
-KEY, ONE = b"k", b"one"
+KEY, TEST_BUCKET = b"k", b"one"
 HOUR_MS = 3_600_000
 
 
-def test_partitions_with_data_behind_flushed_values_are_not_moved() -> None:
-    """Big values of before a FLUSHDB, which compaction has not dropped yet, stand before the living ones: a
-    page of a megabyte ends with them, and the partition passed for empty.
-    """
+def test_live_keys_after_flushed_values_survive_a_layout_change() -> None:
+    """Large values from before a FLUSHDB, not yet compacted, precede the live ones. They filled a page of one
+    megabyte, so the partition was mistaken for empty."""
 
     async def scenario() -> None:
         async with Cluster(6, engine="log", partitions=1) as cluster:
@@ -27,7 +26,7 @@ def test_partitions_with_data_behind_flushed_values_are_not_moved() -> None:
             for key in big:
                 assert await client.call(b"SET", key, bytes(600_000)) == b"+OK\r\n"
             assert await client.call(b"FLUSHDB") == b"+OK\r\n"
-            # Behind them in the order of digests.
+            # Keys that follow the large values in digest order.
             last = max(cluster.digest(key) for key in big)
             keys = [
                 key for key in (b"new-%d" % number for number in range(100)) if cluster.digest(key) > last
@@ -49,29 +48,32 @@ def test_partitions_with_data_behind_flushed_values_are_not_moved() -> None:
     run(scenario())
 
 
-def test_hints_go_to_who_holds_their_keys_now() -> None:
-    """Their keeper was down when the layout moved a partition that was empty on all others: the owner is
-    still in the layout, and no replica of these keys any more.
-    """
+def test_hints_go_to_the_current_replicas_of_their_keys() -> None:
+    """The node with the hints was down when the layout moved a partition that was empty on all other nodes.
+    The hints' owner is still in the layout, but is no longer a replica of these keys."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=64) as cluster:
-            cluster.node("n1").buckets.set_properties(ONE, BucketProperties(n=1))
+            cluster.node("n1").buckets.set_properties(TEST_BUCKET, BucketProperties(n=1))
             await cluster.pass_s(1)
             owned = [
-                key for key in (b"%d" % n for n in range(400)) if cluster.preference(key, ONE)[0] == "n2"
+                key
+                for key in (b"%d" % n for n in range(400))
+                if cluster.preference(key, TEST_BUCKET)[0] == "n2"
             ]
-            keeper = next(it for key in owned if (it := cluster.preference(key, ONE)[1]) != "n1")
-            keys = [key for key in owned if cluster.preference(key, ONE)[1] == keeper]
+            hint_holder = next(
+                fallback for key in owned if (fallback := cluster.preference(key, TEST_BUCKET)[1]) != "n1"
+            )
+            keys = [key for key in owned if cluster.preference(key, TEST_BUCKET)[1] == hint_holder]
             await cluster.kill("n2")
             replies = await cluster.answer(
-                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=TEST_BUCKET)
             )
             assert all(reply.ok for reply in replies)
-            cluster.crash(keeper)
+            cluster.crash(hint_holder)
             await cluster.restart("n2")
             operator = cluster.node("n1").administration
-            # One that moves some of these, and nothing that only the keeper may have.
+            # Find a weight that moves some of these keys, but nothing that only the hint holder may have.
             for capacity in range(95, 5, -5):
                 plan = await operator.stage({"action": "weight", "node": "n2", "capacity": capacity})
                 after = cluster.node("n1").members.plan().after
@@ -80,10 +82,10 @@ def test_hints_go_to_who_holds_their_keys_now() -> None:
                     break
             with suppress(InvalidRequest):
                 await operator.commit(plan["version"], force=False)
-            await cluster.restart(keeper)
+            await cluster.restart(hint_holder)
             await cluster.wait_until(cluster.no_hints, within_s=60)
             replies = await cluster.answer(
-                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=TEST_BUCKET)
             )
             assert [reply.value for reply in replies] == [b"v"] * len(keys)
 
@@ -91,56 +93,57 @@ def test_hints_go_to_who_holds_their_keys_now() -> None:
 
 
 def _partition(cluster: Cluster, key: bytes) -> int:
-    return cluster.node("n1").members.view.partition_of(cluster.digest(key, ONE))
+    return cluster.node("n1").members.view.partition_of(cluster.digest(key, TEST_BUCKET))
 
 
-def test_what_is_deleted_after_n_was_lowered_does_not_come_back_from_a_former_replica() -> None:
-    """All nodes are up all the time until the delete is forgotten; then one is restarted."""
+def test_key_deleted_after_lowering_n_is_not_resurrected_by_a_former_replica() -> None:
+    """All nodes stay up until the tombstone is purged. Then one is stopped."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
-            first, second = cluster.preference(KEY, ONE)[:2]
-            assert (await cluster.set(first, KEY, b"deleted", w=3, bucket=ONE)).ok
+            first, second = cluster.preference(KEY, TEST_BUCKET)[:2]
+            assert (await cluster.set(first, KEY, b"deleted", w=3, bucket=TEST_BUCKET)).ok
             with suppress(InvalidRequest):
-                await cluster.node(first).bucket_changes.set_properties(ONE, BucketProperties(n=2))
+                await cluster.node(first).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=2))
             await cluster.pass_s(1)
-            assert await cluster.update(first, KEY, lambda record: record.delete(), bucket=ONE) is None
+            assert (
+                await cluster.update(first, KEY, lambda record: record.delete(), bucket=TEST_BUCKET) is None
+            )
             await cluster.pass_s(1)
             await cluster.repair()
-            assert (await cluster.get(first, KEY, bucket=ONE)).value is None
+            assert (await cluster.get(first, KEY, bucket=TEST_BUCKET)).value is None
             for hours in (7, 8):
                 await cluster.collect(hours)
             await cluster.kill(second)
-            assert (await cluster.get(first, KEY, bucket=ONE)).value is None
+            assert (await cluster.get(first, KEY, bucket=TEST_BUCKET)).value is None
             await cluster.pass_s(1)
-            assert cluster.values(first, KEY, ONE) == []
+            assert cluster.values(first, KEY, TEST_BUCKET) == []
 
     run(scenario())
 
 
-def test_what_w_replicas_have_is_there_after_n_was_lowered() -> None:
-    """The replica that is left had missed it: nobody compares with the others any more."""
+def test_acknowledged_write_survives_lowering_n() -> None:
+    """The remaining replica had missed the write, and anti-entropy no longer includes the other two."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", peers={"hint_age_ms": 1000}) as cluster:
-            first, second = cluster.preference(KEY, ONE)[:2]
+            first, second = cluster.preference(KEY, TEST_BUCKET)[:2]
             await cluster.isolate(first)
-            assert (await cluster.set(second, KEY, b"v", bucket=ONE)).ok
+            assert (await cluster.set(second, KEY, b"v", bucket=TEST_BUCKET)).ok
             await cluster.pass_s(130)
             await cluster.heal()
             with suppress(InvalidRequest):
-                await cluster.node(second).bucket_changes.set_properties(ONE, BucketProperties(n=1))
+                await cluster.node(second).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=1))
             await cluster.pass_s(1)
             await cluster.repair()
-            assert (await cluster.get(second, KEY, bucket=ONE)).value == b"v"
+            assert (await cluster.get(second, KEY, bucket=TEST_BUCKET)).value == b"v"
 
     run(scenario())
 
 
 def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
-    """n3 was cut off for long, and its disk is full when it is back. A delete finds room there, and the timer
-    compares every few seconds: but not with a node that hints wait for.
-    """
+    """n3 was isolated for a long time, and its disk is full when it returns. A tombstone still fits there.
+    Anti-entropy runs every few seconds, but skips a node with pending hints."""
 
     async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
@@ -151,9 +154,10 @@ def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
             disk.capacity_bytes = 100 << 20
             disk.open("/filler", create=True).write_at(bytes(disk.unused_bytes() - 2000), 0)
             await cluster.heal()
-            # Their clocks have jumped by hours: each coordinates again once it has heard the others'.
-            healthy = [cluster.node(name).health for name in ("n1", "n2")]
-            await cluster.wait_until(lambda: all(each.write_error is None for each in healthy))
+            # Their clocks have jumped by hours, so each coordinates again only once it has heard the others'
+            # clocks.
+            healths = [cluster.node(name).health for name in ("n1", "n2")]
+            await cluster.wait_until(lambda: all(health.write_error is None for health in healths))
             for name in ("n1", "n2"):
                 assert (await cluster.set(name, b"new-" + name.encode(), bytes(5000))).ok
             await cluster.pass_s(60)
@@ -168,8 +172,8 @@ def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_a_node_that_was_removed_while_it_was_away_stops(is_replaced: bool) -> None:
-    """It hears of that by no gossip, and with W=1 it would acknowledge writes that nobody takes."""
+def test_node_that_was_removed_while_isolated_stops(is_replaced: bool) -> None:
+    """Gossip does not tell it, and with W=1 it would acknowledge writes that no other node accepts."""
 
     async def scenario() -> None:
         async with Cluster(4, engine="log", spares=1) as cluster:

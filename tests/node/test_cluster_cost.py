@@ -1,7 +1,7 @@
-"""What an operation costs on the normal path: nothing of its own.
+"""On the normal path, an operation creates no event loop object of its own.
 
-A Python task or future costs ten microseconds and more, as much as ten operations on the data path. So
-everything is per batch: counted here on the loop itself.
+A Python task or future costs ten microseconds or more, as much as ten operations on the data path. So they
+are all created per batch, which these tests count on the loop itself.
 """
 
 from __future__ import annotations
@@ -42,20 +42,21 @@ class CountingLoop(ScriptedLoop):
         return super().call_at(*args, **named)
 
 
-async def counted(cluster: Cluster, stretches: list[bytes], wanted: list[bytes]) -> Counter[str]:
-    """What the loop made while one client had its pipeline answered, beyond what an idle cluster makes."""
+async def count_loop_objects(cluster: Cluster, chunks: list[bytes], expected: list[bytes]) -> Counter[str]:
+    """Count the loop objects created while one client's pipeline is answered, beyond those of an idle
+    cluster."""
     client = cluster.connect("n1")
     await cluster.pass_s(0.2)
     before, began_s = Counter(cluster.loop.made), cluster.loop.time()
-    for stretch in stretches:
-        client.send(stretch)
+    for chunk in chunks:
+        client.send(chunk)
     turns = 0
-    while len(client.transport.received) < sum(map(len, wanted)):
+    while len(client.transport.received) < sum(map(len, expected)):
         await cluster.turns(1)
         turns += 1
         assert turns < 5000
-    assert bytes(client.transport.received) == b"".join(wanted)
-    # Timers of gossip and heartbeats do not go off: no time has passed, or next to none.
+    assert bytes(client.transport.received) == b"".join(expected)
+    # Almost no time has passed, so gossip and heartbeat timers have not fired.
     assert cluster.loop.time() - began_s < 0.05
     made = Counter(cluster.loop.made)
     made.subtract(before)
@@ -64,7 +65,7 @@ async def counted(cluster: Cluster, stretches: list[bytes], wanted: list[bytes])
 
 
 def pipeline(count: int, kind: int) -> tuple[list[bytes], list[bytes]]:
-    """Commands in stretches as a socket brings them, and their replies."""
+    """Commands in chunks, as a socket delivers them, and their replies."""
     keys = [b"key-%d" % number for number in range(count)]
     if kind == SET:
         commands, replies = [command(b"SET", key, b"v" + key) for key in keys], [OK] * count
@@ -74,16 +75,15 @@ def pipeline(count: int, kind: int) -> tuple[list[bytes], list[bytes]]:
     return [data[at : at + 65536] for at in range(0, len(data), 65536)], replies
 
 
-def test_ten_thousand_pipelined_operations_make_no_task_future_timer_or_handle_of_their_own() -> None:
-    """Three nodes, quorums and replication and all: ten times the operations make the same tasks and futures
-    (none), and handles by batch and frame.
-    """
+def test_pipelined_operations_create_no_task_future_timer_or_handle_each() -> None:
+    """With three nodes, quorums and replication, neither 1,000 nor 10,000 operations create a task or future.
+    Handles are created per batch and frame."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             for kind in (SET, GET):
-                small = await counted(cluster, *pipeline(SMALL, kind))
-                large = await counted(cluster, *pipeline(OPERATIONS, kind))
+                small = await count_loop_objects(cluster, *pipeline(SMALL, kind))
+                large = await count_loop_objects(cluster, *pipeline(OPERATIONS, kind))
                 for made in (small, large):
                     assert made["task"] == 0, made
                     assert made["future"] == 0, made
@@ -93,8 +93,8 @@ def test_ten_thousand_pipelined_operations_make_no_task_future_timer_or_handle_o
     run(scenario(), CountingLoop)
 
 
-def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() -> None:
-    """The same below the clients: a batch of 4000 makes what a batch of 40 makes."""
+def test_coordinating_a_batch_costs_handles_per_frame_not_per_operation() -> None:
+    """The same below the client layer: a batch of 4000 creates as many loop objects as a batch of 40."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -121,7 +121,7 @@ def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() 
     run(scenario(), CountingLoop)
 
 
-def test_operations_that_go_five_ways_still_cost_by_batch_and_node() -> None:
+def test_batch_split_among_five_nodes_costs_per_node_not_per_operation() -> None:
     """Five nodes: a batch is split among its coordinators, and each part is one frame."""
 
     async def scenario() -> None:
@@ -144,10 +144,8 @@ def test_operations_that_go_five_ways_still_cost_by_batch_and_node() -> None:
     run(scenario(), CountingLoop)
 
 
-def test_a_flight_leaves_nothing_behind() -> None:
-    """What is kept of a batch ends with its last reply: bytes held are zero again, and so are requests that
-    wait.
-    """
+def test_finished_batch_leaves_no_state_behind() -> None:
+    """After its last reply, the held bytes and the pending requests are zero again."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

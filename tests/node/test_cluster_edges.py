@@ -1,4 +1,4 @@
-"""Whole nodes where rare things meet; each test tells the cause and the wrong outcome it had."""
+"""Regression tests of rare combinations of events, on whole nodes."""
 
 from __future__ import annotations
 
@@ -18,22 +18,27 @@ from sadik.sim.runtime.outside import EPOCH_MS
 from tests.members.layouts import A, founded
 from tests.node.cluster import GET, SET, Cluster, run
 
-KEY, ONE = b"k", b"one"
+KEY, SINGLE_REPLICA = b"k", b"one"
 HOUR_MS = 3_600_000
 
 
-def test_partitions_do_not_move_away_from_hints_that_wait() -> None:
-    """The owner is up again and its disk is full: what it missed is in hints of others, and nowhere else."""
+def test_layout_change_loses_no_write_that_exists_only_in_hints() -> None:
+    """The hints' owner is up again, but its disk is full. The writes that it missed exist only in other
+    nodes' hints."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
-            cluster.node("n1").buckets.set_properties(ONE, BucketProperties(n=1))
+            cluster.node("n1").buckets.set_properties(SINGLE_REPLICA, BucketProperties(n=1))
             await cluster.pass_s(1)
-            keys = [key for key in (b"%d" % n for n in range(200)) if cluster.preference(key, ONE)[0] == "n2"]
+            keys = [
+                key
+                for key in (b"%d" % n for n in range(200))
+                if cluster.preference(key, SINGLE_REPLICA)[0] == "n2"
+            ]
             disk = cluster.crash("n2")
             await cluster.wait_until(cluster.is_agreed)
             replies = await cluster.answer(
-                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=SINGLE_REPLICA)
             )
             assert all(reply.ok for reply in replies)
             disk.capacity_bytes = 100 << 20
@@ -48,15 +53,15 @@ def test_partitions_do_not_move_away_from_hints_that_wait() -> None:
             disk.capacity_bytes <<= 1
             await cluster.wait_until(cluster.no_hints, within_s=120)
             replies = await cluster.answer(
-                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=ONE)
+                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=SINGLE_REPLICA)
             )
             assert [reply.value for reply in replies] == [b"v"] * len(keys)
 
     run(scenario())
 
 
-def test_a_sibling_that_only_fallbacks_have_does_not_go_with_the_age_of_the_other() -> None:
-    """Acknowledged seconds ago beside an older value, and nowhere else."""
+def test_hinted_sibling_does_not_expire_with_the_older_sibling() -> None:
+    """It was acknowledged seconds ago as the sibling of an older value, and only fallbacks have it."""
 
     async def scenario() -> None:
         async with Cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
@@ -81,10 +86,11 @@ def test_a_sibling_that_only_fallbacks_have_does_not_go_with_the_age_of_the_othe
 
 
 @pytest.mark.parametrize("exchange_interval_ms", [2 * HOUR_MS, 0])
-def test_a_delete_is_remembered_until_an_exchange_has_told_who_was_cut_off(exchange_interval_ms: int) -> None:
-    """Replicas are compared every two hours, or by hand: half an hour after the split nobody has told n3
-    yet.
-    """
+def test_tombstone_is_kept_until_anti_entropy_has_reached_the_isolated_node(
+    exchange_interval_ms: int,
+) -> None:
+    """Anti-entropy runs every two hours, or manually. Half an hour after the network partition, n3 still
+    lacks the delete."""
 
     async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
@@ -104,13 +110,13 @@ def test_a_delete_is_remembered_until_an_exchange_has_told_who_was_cut_off(excha
     run(scenario())
 
 
-def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> None:
+def test_delete_removes_all_siblings_of_a_key_that_64_actors_have_written() -> None:
     """All replicas are up to date, and the client has seen both values: neither may come back."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             first = timestamp_at(EPOCH_MS - HOUR_MS)
-            crowd = versions.encode(
+            version_set = versions.encode(
                 [(actor, first + actor) for actor in range(1, 65)],
                 [
                     versions.Value(1, first + 1, 0, 0, -1, b"", b"old"),
@@ -118,7 +124,7 @@ def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> Non
                 ],
             )
             for name in cluster.names:
-                cluster.put(name, KEY, crowd)
+                cluster.put(name, KEY, version_set)
             assert await cluster.update("n1", KEY, lambda record: record.delete()) is None
             await cluster.pass_s(1)
             assert not any(cluster.values(name, KEY) for name in cluster.names)
@@ -126,8 +132,8 @@ def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> Non
     run(scenario())
 
 
-def test_a_flush_is_not_refused_because_answers_take_their_time() -> None:
-    """All clocks are the same. What a node would take is told before the next one is asked."""
+def test_flush_is_not_refused_because_replies_are_slow() -> None:
+    """All clocks agree. Each node reports the timestamp that it would accept before the next one is asked."""
 
     async def scenario() -> None:
         peers = {"peer_timeout_ms": 5000, "heartbeat_interval_ms": 500}
@@ -141,15 +147,16 @@ def test_a_flush_is_not_refused_because_answers_take_their_time() -> None:
 
 
 @pytest.mark.deep
-def test_expired_values_make_room_beside_living_ones_whose_old_entries_go() -> None:
-    """A page of collection is one batch: a living set that only loses an entry must not hold up the rest."""
+def test_expired_values_free_space_while_live_keys_have_their_clocks_pruned() -> None:
+    """Garbage collection writes a page as one batch. A live version set that only loses a vector clock entry
+    must not block the rest."""
 
     async def scenario() -> None:
         limits = {"value_bytes_max": 1 << 17, "set_bytes_max": 1 << 18, "horizon_ms": 6 * HOUR_MS}
         async with Cluster(3, engine="log", storage={"segment_bytes_max": 1 << 20}, limits=limits) as cluster:
             for disk in cluster.disks.values():
                 disk.capacity_bytes = 6 << 20
-            # Two nodes have written each living key: one entry has no value any more.
+            # Two nodes have written each live key, so one of its vector clock entries has no value any more.
             for name in ("n1", "n2"):
                 client = cluster.connect(name)
                 for number in range(60):
@@ -167,8 +174,9 @@ def test_expired_values_make_room_beside_living_ones_whose_old_entries_go() -> N
     run(scenario())
 
 
-def test_hints_are_delivered_to_a_node_whose_syncs_take_long() -> None:
-    """A busy disk takes six seconds for a sync; each delivery waits for one, and gives up after five."""
+def test_hints_are_delivered_to_a_node_with_slow_fsync() -> None:
+    """A busy disk takes six seconds per fsync. Each delivery waits for one, and used to time out after
+    five."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -195,7 +203,8 @@ def test_hints_are_delivered_to_a_node_whose_syncs_take_long() -> None:
 
 @pytest.mark.deep
 def test_old_tombstones_do_not_go_back_and_forth_while_one_link_is_down() -> None:
-    """n2 sees everybody and forgets; n1 does not see n3 and remembers. Neither has anything to send."""
+    """n2 reaches all nodes and purges them, while n1 cannot reach n3 and keeps them. Neither has anything to
+    send."""
 
     async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
@@ -222,8 +231,8 @@ def test_old_tombstones_do_not_go_back_and_forth_while_one_link_is_down() -> Non
     run(scenario())
 
 
-def test_what_is_kept_of_a_layout_can_be_loaded_again() -> None:
-    """The greatest stamp that is taken must leave room for the next one, or nobody may go beyond."""
+def test_exported_layout_state_can_be_loaded_again() -> None:
+    """The largest accepted timestamp must allow for a next one, or else no node may go beyond it."""
     state = LayoutState(founded())
     last = LayoutChange("weight", A, capacity=5, stamp=(1 << 63) - 1)
     state.merge(msgspec.msgpack.encode([state.layout.encoded, [last]]))

@@ -1,7 +1,8 @@
-"""Whole clusters under seeded faults, and what must hold however they fall.
+"""Invariants of whole clusters under seeded faults.
 
-Broken: every answer is honest. Healed: every acknowledged write is there or was knowingly replaced (D2), what
-was surely refused is nowhere (D3), all replicas are equal (C1), and no dot stands for two values (D1).
+During the faults, every reply is truthful. After healing, every acknowledged write is present or was causally
+replaced (D2), no refused write is present (D3), all replicas are equal (C1), and no dot identifies two values
+(D1).
 """
 
 from __future__ import annotations
@@ -30,10 +31,9 @@ from tests.node.cluster import (
 )
 
 
-def test_what_a_coordinator_killed_between_its_sends_leaves_undone_one_exchange_does() -> None:
-    """One replica has the write and the other has not, nobody has a hint, and nobody may ever read the key:
-    the exchange is what finds it.
-    """
+def test_anti_entropy_repairs_writes_of_a_coordinator_killed_between_its_sends() -> None:
+    """One replica has the write and the other does not. There is no hint, and the key may never be read, so
+    only anti-entropy finds it."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -68,8 +68,8 @@ def test_what_a_coordinator_killed_between_its_sends_leaves_undone_one_exchange_
     run(scenario())
 
 
-def test_a_cluster_full_of_expired_values_makes_room_by_itself() -> None:
-    """Taking out a value that has expired writes what stays of its set: that must go on a full disk, too."""
+def test_cluster_full_of_expired_values_frees_space_by_itself() -> None:
+    """Removing an expired value writes the rest of its version set, which must also work on a full disk."""
 
     async def scenario() -> None:
         sizes = {"value_bytes_max": 1 << 17, "set_bytes_max": 1 << 18}
@@ -82,7 +82,7 @@ def test_a_cluster_full_of_expired_values_makes_room_by_itself() -> None:
                 while await client.call(b"SET", b"k%d" % count, bytes(size), b"EX", b"30") == b"+OK\r\n":
                     count += 1
             assert count > 50
-            # Collection looks once a minute.
+            # Garbage collection runs once a minute.
             await cluster.pass_s(150)
             assert min(disk.unused_bytes() for disk in cluster.disks.values()) > 4 << 20
             assert await client.call(b"SET", b"k", bytes(50_000)) == b"+OK\r\n"
@@ -90,8 +90,8 @@ def test_a_cluster_full_of_expired_values_makes_room_by_itself() -> None:
     run(scenario())
 
 
-def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None:
-    """Nobody asks for it: what neither hints nor reads reach is closed in the time of a cycle or two."""
+def test_periodic_anti_entropy_makes_replicas_equal() -> None:
+    """Without a request, it repairs within a cycle or two what neither hints nor read repair reach."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", exchange_interval_ms=2000) as cluster:
@@ -102,7 +102,7 @@ def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None
             assert cluster.local_replica("n2") == {}
             await cluster.wait_until(cluster.equal, "all are equal", within_s=10.0)
             assert len(cluster.local_replica("n2")) == 200
-            # At rest it repairs nothing.
+            # Once the replicas are equal, it repairs nothing.
             before = [
                 cluster.node(name).anti_entropy.statistics().total.keys_repaired for name in cluster.names
             ]
@@ -114,8 +114,8 @@ def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None
     run(scenario())
 
 
-def test_a_lost_hint_store_is_made_good_by_the_exchange() -> None:
-    """Hints are a shortcut: without them the owner learns later, not never."""
+def test_anti_entropy_repairs_the_loss_of_a_hint_store() -> None:
+    """Hints are an optimization: without them the owner still gets the writes, only later."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -144,7 +144,7 @@ def test_a_lost_hint_store_is_made_good_by_the_exchange() -> None:
 
 
 class Written(NamedTuple):
-    """What a client wrote: what it was told, and which values it had seen when it wrote."""
+    """A client's write: its reported outcome, and the values that the client had seen before it."""
 
     outcome: str
     replaced: frozenset[bytes]
@@ -152,10 +152,10 @@ class Written(NamedTuple):
 
 
 class History:
-    """All writes by key and value: each value is written once, deletes have a name in its place.
+    """All writes by key and value. Each value is written once, and a delete has a unique name as its value.
 
     Attributes:
-        outcomes: How often each.
+        outcomes: The number of writes with each outcome.
     """
 
     def __init__(self) -> None:
@@ -167,10 +167,12 @@ class History:
         self.outcomes[written.outcome] += 1
 
     def _covered(self, writes: dict[bytes, Written], present: set[bytes]) -> set[bytes]:
-        """Values that are there, or that something there has replaced, directly or through others."""
+        """Values that are present, or that a present value has replaced, directly or transitively."""
         found: set[bytes] = set()
         waiting = sorted(present)
-        waiting += [value for value, one in writes.items() if one.is_delete and one.outcome != "refused"]
+        waiting += [
+            value for value, write in writes.items() if write.is_delete and write.outcome != "refused"
+        ]
         while waiting:
             value = waiting.pop()
             if value not in found:
@@ -179,21 +181,21 @@ class History:
         return found
 
     def check(self, key: bytes, present: set[bytes], *, exact: bool) -> None:
-        """The values of a key, at rest.
+        """Check the values of a key once the cluster has settled.
 
         Args:
-            exact: What was replaced is known exactly, so nothing that was may be there.
+            exact: The replaced values are known exactly, so none of them may be present.
         """
         writes = self._writes.get(key, {})
         assert present <= set(writes), f"{key!r}: never written: {present - set(writes)}"
         refused = {value for value in present if writes[value].outcome == "refused"}
         assert not refused, f"{key!r}: refused, and there: {refused}"
-        acknowledged = {value for value, one in writes.items() if one.outcome == "ok"}
+        acknowledged = {value for value, write in writes.items() if write.outcome == "ok"}
         lost = acknowledged - self._covered(writes, present)
         assert not lost, f"{key!r}: acknowledged, and lost: {sorted(lost)}; there are {sorted(present)}"
         if exact:
-            gone = {old for value in acknowledged for old in writes[value].replaced}
-            assert not gone & present, f"{key!r}: replaced, and there again: {sorted(gone & present)}"
+            replaced = {old for value in acknowledged for old in writes[value].replaced}
+            assert not replaced & present, f"{key!r}: replaced, and there again: {sorted(replaced & present)}"
 
 
 class Pending(NamedTuple):
@@ -208,11 +210,11 @@ class Pending(NamedTuple):
 class Campaign:
     """Random requests and faults on one cluster.
 
-    One node at a time dies: its process (``kill``), its machine (``power``, where what was not synced is kept
-    or lost at random), or once its disk too (``wipe``).
+    One node at a time dies: its process (``kill``), its machine (``power``, which keeps or loses unsynced
+    data at random), or once its disk too (``wipe``).
 
-    Some keys are written by plain SETs, which replace what their coordinator holds, whatever that is; others
-    as by HTTP, where a write replaces exactly what its context has seen.
+    Some keys are written by blind SETs, which replace whatever their coordinator holds. Others are written as
+    over HTTP, where a write replaces exactly the values in its context.
     """
 
     def __init__(self, cluster: Cluster, seed: int, death: str) -> None:
@@ -236,7 +238,7 @@ class Campaign:
     # Requests.
 
     def submit(self, name: str) -> None:
-        """Plain SETs and GETs in one batch."""
+        """Submit blind SETs and GETs in one batch."""
         operations: list[Operation] = []
         notes = []
         for key in self.rng.choices(self.plain, k=self.rng.randint(1, 4)):
@@ -250,11 +252,11 @@ class Campaign:
         self._open.append(Pending(self.one.lives[name], self.one.submit(name, operations), operations, notes))
 
     def _begin(self, name: str, key: bytes, *, blind: float = 0.4) -> None:
-        story = self.client(self.one.lives[name], self.one.plain(name), key, blind)
-        self._clients[self.one.loop.create_task(story)] = self.one.lives[name]
+        coroutine = self.client(self.one.lives[name], self.one.plain(name), key, blind)
+        self._clients[self.one.loop.create_task(coroutine)] = self.one.lives[name]
 
     async def client(self, life: Life, values: SiblingValues, key: bytes, blind: float) -> None:
-        """Read, but for a share of ``blind``, and write with the context."""
+        """Read a key and write it with the context. With the probability ``blind``, skip the read."""
         value = self._value()
         options = RequestOptions(timeout_ms=600)
         choice = self.rng.random()
@@ -286,11 +288,11 @@ class Campaign:
         self.history.note(key, value, written._replace(outcome=outcome))
 
     def collect(self) -> None:
-        """Note the outcomes of what is answered; of a node that died, that they are unknown."""
-        left = []
+        """Record the outcomes of answered requests. Those on a dead node are unknown."""
+        still_open = []
         for pending in self._open:
             if not pending.request.done and not pending.life.files.dead:
-                left.append(pending)
+                still_open.append(pending)
                 continue
             replies = [
                 reply
@@ -298,13 +300,14 @@ class Campaign:
                 if kind == SET
             ]
             for (key, value), reply in zip(pending.notes, replies, strict=True):
-                # It replaced what its coordinator held: that may be whatever was begun before its end.
+                # It replaced its coordinator's value, which may be any write that began before this one
+                # ended.
                 replaced = frozenset(self._begun[key]) - {value}
                 outcome = "unknown"
                 if reply is not None and not reply.unknown:
                     outcome = "ok" if reply.ok else "refused"
                 self.history.note(key, value, Written(outcome, replaced))
-        self._open = left
+        self._open = still_open
         for task in [task for task in self._clients if task.done()]:
             del self._clients[task]
             task.result()
@@ -312,19 +315,19 @@ class Campaign:
     # Faults.
 
     async def fault(self) -> None:
-        """One more fault, or the end of one."""
-        one, rng = self.one, self.rng
+        """Inject a fault, or end one."""
+        cluster, rng = self.one, self.rng
         kind = rng.random()
         if kind < 0.25:
-            first, second = (NodeId(name) for name in rng.sample(one.names, 2))
-            one.network.cut_one_way(first, second)
+            first, second = (NodeId(name) for name in rng.sample(cluster.names, 2))
+            cluster.network.cut_one_way(first, second)
             if rng.random() < 0.5:
-                one.network.cut_one_way(second, first)
+                cluster.network.cut_one_way(second, first)
         elif kind < 0.5:
-            one.network.heal()
+            cluster.network.heal()
         elif not self._down:
-            self._down = rng.choice(one.names)
-            disk = one.crash(self._down)
+            self._down = rng.choice(cluster.names)
+            disk = cluster.crash(self._down)
             if self.death == "power":
                 disk.power_cut(rng)
         else:
@@ -332,55 +335,57 @@ class Campaign:
             files = None
             if self.death == "wipe":
                 self.death, files = "kill", SimFiles()
-            await one.restart(name, files=files, agreed=False, offset_ms=rng.choice((0, 0, -150, 150)))
-            # What a node does while it may lack what it once had is what goes wrong, where anything does.
-            patience = rng.choice((0, 60))
-            while patience and not any(one.sees(name, other) for other in one.names if other != name):
-                patience -= 1
-                await one.pass_s(0.01)
+            await cluster.restart(name, files=files, agreed=False, offset_ms=rng.choice((0, 0, -150, 150)))
+            # Bugs are most likely while a restarted node may lack data that it once had.
+            polls_left = rng.choice((0, 60))
+            while polls_left and not any(
+                cluster.sees(name, other) for other in cluster.names if other != name
+            ):
+                polls_left -= 1
+                await cluster.pass_s(0.01)
             for key in self.exact:
                 self._begin(name, key, blind=0.8)
 
-    # The story.
+    # The scenario.
 
     async def run(self, steps: int) -> None:
-        one, rng = self.one, self.rng
-        one.delay = lambda: rng.choice((0.0, 0.0002, 0.001, 0.005))
+        cluster, rng = self.one, self.rng
+        cluster.delay = lambda: rng.choice((0.0, 0.0002, 0.001, 0.005))
         for _ in range(steps):
-            live = sorted(one.lives)
+            live = sorted(cluster.lives)
             for _ in range(rng.randint(1, 3)):
                 self.submit(rng.choice(live))
             for _ in range(rng.randint(0, 3)):
                 self._begin(rng.choice(live), rng.choice(self.exact))
             if rng.random() < 0.3:
                 await self.fault()
-            await one.pass_s(rng.choice((0.0, 0.002, 0.01, 0.1, 0.4)))
+            await cluster.pass_s(rng.choice((0.0, 0.002, 0.01, 0.1, 0.4)))
             self.collect()
-            self.ledger.look(one)
+            self.ledger.look(cluster)
         await self.end()
 
     async def end(self) -> None:
-        """Heal, wait for all that is open, and look."""
-        one = self.one
-        one.delay = None
-        one.network.heal()
+        """Heal all faults, wait for the open requests, and check the history."""
+        cluster = self.one
+        cluster.delay = None
+        cluster.network.heal()
         if self._down:
-            await one.restart(self._down, agreed=False)
-        await one.wait_until(
+            await cluster.restart(self._down, agreed=False)
+        await cluster.wait_until(
             lambda: all(task.done() or life.files.dead for task, life in self._clients.items())
         )
-        await one.wait_until(
+        await cluster.wait_until(
             lambda: all(pending.request.done or pending.life.files.dead for pending in self._open)
         )
         self.collect()
         for task in self._clients:
             task.cancel()
-        await one.settle()
-        self.ledger.look(one)
+        await cluster.settle()
+        self.ledger.look(cluster)
         for key in self.plain + self.exact:
-            for name in one.preference(key)[:3]:
-                self.history.check(key, set(one.values(name, key)), exact=key in self.exact)
-            record = await one.read(self.rng.choice(one.names), key, options=RequestOptions(r=3))
+            for name in cluster.preference(key)[:3]:
+                self.history.check(key, set(cluster.values(name, key)), exact=key in self.exact)
+            record = await cluster.read(self.rng.choice(cluster.names), key, options=RequestOptions(r=3))
             assert not isinstance(record, SadikError)
             found = {value.payload for value in record.siblings()}
             self.history.check(key, found, exact=key in self.exact)
@@ -389,9 +394,9 @@ class Campaign:
 async def campaign(nodes: int, seed: int, death: str, steps: int) -> None:
     storage = {"sync": "always" if death == "power" else "interval"}
     async with Cluster(nodes, engine="log", seed=seed, partitions=8, storage=storage) as cluster:
-        made = Campaign(cluster, seed, death)
-        await made.run(steps)
-        assert made.history.outcomes["ok"] > steps // 2, made.history.outcomes
+        workload = Campaign(cluster, seed, death)
+        await workload.run(steps)
+        assert workload.history.outcomes["ok"] > steps // 2, workload.history.outcomes
 
 
 @pytest.mark.sampled
@@ -399,12 +404,12 @@ async def campaign(nodes: int, seed: int, death: str, steps: int) -> None:
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("seed", [1, 2])
 def test_acknowledged_writes_survive_cuts_and_crashes_in_any_order(nodes: int, death: str, seed: int) -> None:
-    """One node at a time may die, links break as they like: no answer is false, and all agree afterwards."""
+    """One node at a time may die, and links break at random. No reply is false, and all replicas converge."""
     run(campaign(nodes, seed, death, 30))
 
 
 @pytest.mark.torture
 @pytest.mark.parametrize("seed", range(100, 300))
 def test_acknowledged_writes_survive_cuts_and_crashes_over_many_seeds(seed: int) -> None:
-    """The same, for as many stories as patience allows."""
+    """The same, with more seeds and longer runs."""
     run(campaign(3 + seed % 4, seed, ("kill", "power", "wipe")[seed % 3], 120))

@@ -1,4 +1,4 @@
-"""What has arrived of a move outlives the node's restart, and counts for no other move."""
+"""Copy progress survives a restart of the node, and applies only to its own layout version."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def state(share: CopyProgress) -> tuple[object, ...]:
     return share.copied, share.cursors, share.compared
 
 
-def test_next_run_goes_on_where_this_one_was() -> None:
+def test_copy_resumes_from_stored_progress_after_a_restart() -> None:
     engine, wall = MemoryEngine(), HandClock()
     progress = CopyProgressStore(engine, wall)
     share = progress.resume_or_reset(7, 3)
@@ -23,23 +23,23 @@ def test_next_run_goes_on_where_this_one_was() -> None:
     share.compared = {N1: {1, 2}, N2: set()}
     progress.resume_or_reset(7, "a=2,b=1").copied.add(9)
     progress.write()
-    later = CopyProgressStore(engine, wall)
-    assert state(later.resume_or_reset(7, 3)) == ({1, 5, 65535}, {4: b"d" * 16}, {N1: {1, 2}, N2: set()})
-    assert later.resume_or_reset(7, "a=2,b=1").copied == {9}
+    restarted = CopyProgressStore(engine, wall)
+    assert state(restarted.resume_or_reset(7, 3)) == ({1, 5, 65535}, {4: b"d" * 16}, {N1: {1, 2}, N2: set()})
+    assert restarted.resume_or_reset(7, "a=2,b=1").copied == {9}
 
 
-def test_another_layout_begins_anew() -> None:
-    """A partition that was whole then may have moved twice since."""
+def test_another_layout_version_resets_the_progress() -> None:
+    """A partition that was complete in the earlier layout may have moved twice since."""
     engine, wall = MemoryEngine(), HandClock()
     progress = CopyProgressStore(engine, wall)
     progress.resume_or_reset(7, 3).finish([1])
     progress.write()
-    for one in (progress, CopyProgressStore(engine, wall)):
-        assert state(one.resume_or_reset(8, 3)) == (set(), {}, {})
-        assert state(one.resume_or_reset(7, 3)) == (set(), {}, {})
+    for store in (progress, CopyProgressStore(engine, wall)):
+        assert state(store.resume_or_reset(8, 3)) == (set(), {}, {})
+        assert state(store.resume_or_reset(7, 3)) == (set(), {}, {})
 
 
-def test_copy_that_goes_on_writes_seldom() -> None:
+def test_running_copy_persists_its_progress_infrequently() -> None:
     engine, wall, written = MemoryEngine(), HandClock(), []
     put = engine.system_put
     engine.system_put = lambda name, value: written.append(name) or put(name, value)  # type: ignore

@@ -1,4 +1,4 @@
-"""Pages of what a node holds of some partitions: they join without a gap, and have a limit."""
+"""The source of a partition copy: its pages are bounded, and cover the partitions without gaps."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from tests.node.cluster import SET, Cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, Takers, fill, missing
 
 
-def test_pages_join_without_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_cover_all_keys_without_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 7)
 
     async def scenario() -> None:
-        async with Cluster(3) as made:
-            await fill(made, range(200))
-            takers = Takers(made)
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(200))
+            takers = Takers(cluster)
             await takers.fetch_partitions("n3")
-            assert not missing(made, "n3", range(200))
+            assert not missing(cluster, "n3", range(200))
             assert len(takers.asked) > 7
 
     run(scenario())
 
 
-def test_keys_of_other_buckets_fill_a_page_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are not in it, and looking at a million of them would hold up clients."""
+def test_keys_of_other_buckets_count_towards_the_page_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are not sent, but scanning a million of them for one page would delay clients."""
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 10)
 
     async def scenario() -> None:
-        async with Cluster(3, engine="log") as made:
-            await fill(made, range(2))
+        async with Cluster(3, engine="log") as cluster:
+            await fill(cluster, range(2))
             others = [(SET, b"%d" % key, b"") for key in range(300)]
-            assert all(reply.ok for reply in await made.answer(made.submit("n1", others)))
-            source, after, pages = made.node("n1").copy_source, b"", 0
+            assert all(reply.ok for reply in await cluster.answer(cluster.submit("n1", others)))
+            source, after, pages = cluster.node("n1").copy_source, b"", 0
             while page := source.page(CopyRequest(2, pack(range(16), 2), after)).last:
                 after, pages = page, pages + 1
             assert pages >= 300 // 10
@@ -43,19 +43,20 @@ def test_keys_of_other_buckets_fill_a_page_too(monkeypatch: pytest.MonkeyPatch) 
     run(scenario())
 
 
-def test_what_a_flush_hides_is_not_copied() -> None:
-    """The space of a big bucket leaves in steps, and was copied meanwhile where all buckets have one N."""
+def test_flushed_keys_are_not_copied() -> None:
+    """A large bucket's retired space is freed in steps. If all buckets had the same N, it used to be copied
+    meanwhile."""
 
     async def scenario() -> None:
-        async with Cluster(3) as made:
-            await fill(made, range(KEYS))
-            node = made.node("n1")
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(KEYS))
+            node = cluster.node("n1")
             await node.bucket_changes.flush([TWO])
             assert node.buckets.retiring
-            assert (await made.set("n1", b"new", b"new", w=2, bucket=TWO)).ok
+            assert (await cluster.set("n1", b"new", b"new", w=2, bucket=TWO)).ok
             pages = [
-                made.node(name).copy_source.page(CopyRequest(2, pack(range(16), 2), b""))
-                for name in made.names
+                cluster.node(name).copy_source.page(CopyRequest(2, pack(range(16), 2), b""))
+                for name in cluster.names
             ]
             counts = [int.from_bytes(page.packet[:4], "little") for page in pages]
             assert sorted(counts) == [0, 1, 1]
@@ -67,36 +68,36 @@ def test_values_that_fill_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_BYTES", 500)
 
     async def scenario() -> None:
-        async with Cluster(3) as made:
-            await fill(made, range(30), size=400)
-            takers = Takers(made)
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(30), size=400)
+            takers = Takers(cluster)
             await takers.fetch_partitions("n3")
-            assert not missing(made, "n3", range(30))
+            assert not missing(cluster, "n3", range(30))
 
     run(scenario())
 
 
 def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
     async def scenario() -> None:
-        async with Cluster(3) as made:
-            await fill(made, range(10), size=300_000)
-            takers = Takers(made)
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(10), size=300_000)
+            takers = Takers(cluster)
             for name in ("n1", "n2"):
-                made.node(name).rebalancing_throttle.limit(10_000)
+                cluster.node(name).rebalancing_throttle.limit(10_000)
             await takers.fetch_partitions("n3")
-            assert not missing(made, "n3", range(10))
+            assert not missing(cluster, "n3", range(10))
             assert not takers.copies["n3"].statistics.errors
 
     run(scenario())
 
 
-def test_retired_lives_of_a_bucket_are_not_sent() -> None:
+def test_retired_spaces_of_a_bucket_are_not_sent() -> None:
     async def scenario() -> None:
-        async with Cluster(3) as made:
-            await fill(made, range(200))
-            for name in made.names:
-                made.node(name).buckets.truncate(TWO, (1 << 64) - 1)
-            takers = Takers(made)
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(200))
+            for name in cluster.names:
+                cluster.node(name).buckets.truncate(TWO, (1 << 64) - 1)
+            takers = Takers(cluster)
             await takers.fetch_partitions("n3")
             assert takers.asked
             assert not takers.copies["n3"].statistics.keys
@@ -106,8 +107,8 @@ def test_retired_lives_of_a_bucket_are_not_sent() -> None:
 
 def test_requests_out_of_bounds_are_refused() -> None:
     async def scenario() -> None:
-        async with Cluster(2) as made:
-            node = made.node("n1")
+        async with Cluster(2) as cluster:
+            node = cluster.node("n1")
             for partitions in ([], [16], [2, 1], [1, 1]):
                 with pytest.raises(ProtocolError):
                     node.copy_source.page(CopyRequest(2, pack(partitions, 2), b""))
@@ -119,12 +120,12 @@ def test_requests_out_of_bounds_are_refused() -> None:
 
 
 @pytest.mark.parametrize("engine", ["memory", "log"])
-def test_empty_partitions_fill_a_page_too(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_partitions_count_towards_the_page_limit(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 2)
 
     async def scenario() -> None:
-        async with Cluster(1, engine=engine) as made:
-            page = made.node("n1").copy_source.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
+        async with Cluster(1, engine=engine) as cluster:
+            page = cluster.node("n1").copy_source.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
             # The next page begins with partition 4.
             assert page.last == b"\x3f" + b"\xff" * 15
 

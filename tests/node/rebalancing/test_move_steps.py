@@ -24,8 +24,9 @@ from tests.network import in_virtual_time, pass_ms
 ME, LEAVING = "n000", "n003"
 
 
-class Mover:
-    """A node of three sites. The other node of its site leaves, so it gets 8 of the 16 partitions."""
+class RebalancingNode:
+    """A node in a three-site cluster. The other node of its site leaves, so it gets 8 of the 16
+    partitions."""
 
     def __init__(self, monkeypatch):
         monkeypatch.setattr(moves, "waits_for", lambda *reports: "")
@@ -85,32 +86,45 @@ class Mover:
             await pass_ms(1000)
         return {partition: {*nodes} - self.silent for partition, nodes in sources.items()}
 
-    def reports_whole(self):
+    def reports_complete(self):
         return self.members.report.call_args.kwargs["is_whole"]
 
 
 @in_virtual_time
 async def test_statistics_follow_the_copy_of_this_layout(monkeypatch):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.service.limit(5000)
     node.fetcher.statistics.bytes = 77
     await pass_ms(1)
     node.commit()
     await pass_ms(3500)
-    now = node.service.statistics()
-    assert (now.partitions_done, now.partitions_total, now.bytes, now.bytes_total) == (4, 8, 4000, 8000)
-    assert (now.partition_bytes, now.bytes_per_second_max, node.reports_whole()) == (1000, 5000, False)
-    assert now.bytes_per_second > 0
+    statistics = node.service.statistics()
+    assert (
+        statistics.partitions_done,
+        statistics.partitions_total,
+        statistics.bytes,
+        statistics.bytes_total,
+    ) == (4, 8, 4000, 8000)
+    assert (statistics.partition_bytes, statistics.bytes_per_second_max, node.reports_complete()) == (
+        1000,
+        5000,
+        False,
+    )
+    assert statistics.bytes_per_second > 0
     node.fetcher.statistics.errors.append("n001: no link")
     await pass_ms(4600)
-    now = node.service.statistics()
-    assert (now.bytes_per_second, now.error, node.reports_whole()) == (0, "n001: no link", True)
+    statistics = node.service.statistics()
+    assert (statistics.bytes_per_second, statistics.error, node.reports_complete()) == (
+        0,
+        "n001: no link",
+        True,
+    )
     node.members.advance.assert_called_once()
 
 
 @in_virtual_time
 async def test_nothing_is_reported_before_old_requests_have_ended_and_the_layout_is_on_disk(monkeypatch):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.oldest_view, node.sync_layout.side_effect = 0, OSError("no space")
     node.commit()
     for node.oldest_view, reason in ((0, "earlier requests"), (1, "no space")):
@@ -121,7 +135,7 @@ async def test_nothing_is_reported_before_old_requests_have_ended_and_the_layout
 
 @in_virtual_time
 async def test_a_new_layout_ends_the_copy(monkeypatch):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.commit()
     await pass_ms(1500)
     node.state.advance()
@@ -145,7 +159,7 @@ async def test_a_new_layout_ends_the_copy(monkeypatch):
 async def test_the_layout_waits_for_old_replicas_that_may_hold_an_acknowledged_write(
     monkeypatch, w, silent, blocker, reason
 ):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.buckets.set_properties(b"b", BucketProperties(w=w))
     node.silent, node.blocker = {*silent}, blocker
     node.commit()
@@ -157,7 +171,7 @@ async def test_the_layout_waits_for_old_replicas_that_may_hold_an_acknowledged_w
 @pytest.mark.parametrize("is_lost", [False, True])
 @in_virtual_time
 async def test_partitions_whose_replicas_have_all_left_are_reported_lost(monkeypatch, is_lost):
-    node, on_loss = Mover(monkeypatch), Mock()
+    node, on_loss = RebalancingNode(monkeypatch), Mock()
     node.service.on_loss.subscribe(on_loss)
     node.present = {ME} if is_lost else {ME, LEAVING}
     node.silent = {*node.state.layout.names} - node.present
@@ -168,16 +182,16 @@ async def test_partitions_whose_replicas_have_all_left_are_reported_lost(monkeyp
 
 @in_virtual_time
 async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(monkeypatch):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.buckets.set_properties(b"everywhere", BucketProperties(n=6))
     await pass_ms(9000)
-    assert (node.reports_whole(), node.stored) == (False, {})
+    assert (node.reports_complete(), node.stored) == (False, {})
     await pass_ms(2000)
-    assert (node.reports_whole(), list(node.stored)) == (True, [moves.CLEANED_UP])
+    assert (node.reports_complete(), list(node.stored)) == (True, [moves.CLEANED_UP])
     node.clean_up.reset_mock()
     node.has_hints_for_only_replica = True
     await pass_ms(61_000)
-    assert (node.reports_whole(), node.clean_up.called) == (False, False)
+    assert (node.reports_complete(), node.clean_up.called) == (False, False)
     node.clean_up.side_effect = [[], range(8)]
     for _ in range(2):
         assert not node.service.ensure_cleaned_up()
@@ -187,7 +201,7 @@ async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(mon
 
 @in_virtual_time
 async def test_compared_replicas_that_have_left_do_not_stand_in_for_an_uncompared_member(monkeypatch):
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.buckets.set_properties(b"b", BucketProperties(w=1))
     node.present, node.silent = {ME, LEAVING}, {LEAVING}
     node.commit()
@@ -201,9 +215,9 @@ async def test_a_cleanup_that_begins_before_the_last_late_request_is_repeated(mo
         await pass_ms(11_000)
         return partitions
 
-    node = Mover(monkeypatch)
+    node = RebalancingNode(monkeypatch)
     node.clean_up.side_effect = slow
     await pass_ms(12_000)
-    assert not node.reports_whole()
+    assert not node.reports_complete()
     await pass_ms(12_000)
-    assert node.reports_whole()
+    assert node.reports_complete()

@@ -1,7 +1,7 @@
-"""Random changes of the layout and of copies, with several unlike buckets that clients use meanwhile.
+"""Random changes of the layout and of replication factors, while clients use buckets with varied settings.
 
-In each step of a move buckets are made, changed, flushed and written, mostly while one node is cut off.
-Exchange is off, so only the move and the hints bring data to where it belongs.
+In each rebalancing step, buckets are created, changed, flushed and written, mostly while one node is
+isolated. Anti-entropy is off, so only rebalancing and hinted handoff bring data to its replicas.
 """
 
 from __future__ import annotations
@@ -52,15 +52,15 @@ def layout_change(rng: random.Random, cluster: Cluster) -> list[dict[str, object
     return rng.choice(changes)
 
 
-class Story:
-    """One client after the other, and what the buckets should hold then."""
+class Workload:
+    """Sequential client requests, and a model of what the buckets should contain."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.one = cluster
         self.rng = rng
         self.data: Data = {}
         self.turn = 0
-        self.doubted: set[tuple[bytes, bytes]] = set()
+        self.uncertain: set[tuple[bytes, bytes]] = set()
 
     async def call(self, entry: str, bucket: bytes, *words: bytes) -> bytes:
         client = self.one.connect(entry)
@@ -69,11 +69,11 @@ class Story:
         return await client.call(*words)
 
     async def act(self, entries: list[str]) -> None:
-        """One request, which may be refused while a node is away, and is not done then."""
+        """Send one random request. While a node is isolated it may be refused, and then has no effect."""
         is_absent = len(entries) < len(self.one.names)
         self.turn += 1
         rng, bucket, entry = self.rng, self.rng.choice(BUCKETS), self.rng.choice(entries)
-        held = self.data.setdefault(bucket, {})
+        contents = self.data.setdefault(bucket, {})
         action = rng.random()
         if action < 0.1:
             reply = await self.call(entry, bucket, b"FLUSHDB")
@@ -81,12 +81,12 @@ class Story:
                 assert NOTHING_DONE.encode() in reply
                 return
             assert reply == b"+OK\r\n"
-            held.clear()
-            self.doubted = {place for place in self.doubted if place[0] != bucket}
+            contents.clear()
+            self.uncertain = {bucket_key for bucket_key in self.uncertain if bucket_key[0] != bucket}
         elif action < 0.2:
             node = self.one.node(entry)
             known = node.buckets.get(bucket).properties
-            tags = bool(known.tags) if any(held.values()) else rng.random() < 0.3
+            tags = bool(known.tags) if any(contents.values()) else rng.random() < 0.3
             try:
                 await node.bucket_changes.set_properties(bucket, properties(rng, known.n, tags))
             except Unavailable as error:
@@ -102,43 +102,45 @@ class Story:
                     words, after = [b"DEL", key], b""
                 else:
                     key = b"set-" + key
-                    words, after = [b"SADD", key, value], held.get(key, b"") + b" " + value
+                    words, after = [b"SADD", key, value], contents.get(key, b"") + b" " + value
                 reply = await self.call(entry, bucket, *words)
-                place = bucket, key
+                bucket_key = bucket, key
                 if is_absent and NOTHING_DONE.encode() in reply:
                     continue
                 if is_absent and (reply == b":0\r\n" or UNKNOWN.encode() in reply):
-                    # A stand-in that has never heard of a key has nothing to delete.
-                    self.doubted.add(place)
+                    # A fallback that has never seen the key has nothing to delete.
+                    self.uncertain.add(bucket_key)
                     continue
                 if words[0] != b"SADD":
-                    self.doubted.discard(place)
+                    self.uncertain.discard(bucket_key)
                 assert reply[:1] != b"-", (entry, bucket, words, reply)
-                held[key] = after
+                contents[key] = after
         await self.one.pass_s(0.002)
 
     async def check(self) -> None:
-        """What clients see through any node is what they have written."""
-        for bucket, held in self.data.items():
+        """Check that clients read, through any node, what they have written."""
+        for bucket, contents in self.data.items():
             for key in [*KEYS, *(b"set-" + key for key in KEYS)]:
                 entry = self.rng.choice(self.one.names)
-                if (bucket, key) in self.doubted:
+                if (bucket, key) in self.uncertain:
                     continue
                 if key.startswith(b"set-"):
                     found = await self.call(entry, bucket, b"SMEMBERS", key)
                     members = sorted(found.split(b"\r\n")[2::2])
-                    assert members == sorted(held.get(key, b"").split()), (entry, bucket, key)
+                    assert members == sorted(contents.get(key, b"").split()), (entry, bucket, key)
                 else:
                     found = await self.call(entry, bucket, b"GET", key)
                     wanted = (
-                        b"$-1\r\n" if not held.get(key) else b"$%d\r\n%s\r\n" % (len(held[key]), held[key])
+                        b"$-1\r\n"
+                        if not contents.get(key)
+                        else b"$%d\r\n%s\r\n" % (len(contents[key]), contents[key])
                     )
                     assert found == wanted, (entry, bucket, key)
 
 
 def misplaced(cluster: Cluster) -> list[str]:
-    """Records that some primary does not hold as the others do, or that somebody else still has."""
-    held: dict[tuple[bytes, bytes], dict[str, tuple[versions.Value, ...]]] = {}
+    """Records that differ between their primaries, or that a non-primary still holds."""
+    contents: dict[tuple[bytes, bytes], dict[str, tuple[versions.Value, ...]]] = {}
     for name in cluster.names:
         node, after = cluster.node(name), b""
         while page := node.engine.scan(after, b"\xff" * 16, 512):
@@ -146,42 +148,42 @@ def misplaced(cluster: Cluster) -> list[str]:
             for entry in page:
                 bucket = node.buckets.of_record(entry.name)
                 assert entry.value is not None
-                # Beside them a node may keep more that the last flush has hidden.
-                seen = (
+                # A node may also keep values that the last flush has hidden.
+                visible = (
                     without_flushed(bytes(entry.value), bucket.flushed_at)
                     if bucket.owns_space(entry.space)
                     else b""
                 )
-                if seen:
-                    values = held.setdefault((entry.digest, bytes(entry.name)), {})
-                    values[name] = tuple(versions.decode(seen)[1])
-    view, found = cluster.node("n1").members.view, []
-    for (digest, address), values in held.items():
+                if visible:
+                    values = contents.setdefault((entry.digest, bytes(entry.name)), {})
+                    values[name] = tuple(versions.decode(visible)[1])
+    view, problems = cluster.node("n1").members.view, []
+    for (digest, address), values in contents.items():
         n = cluster.node("n1").buckets.of_record(address).properties.n
         partition = view.partition_of(digest)
         primaries = sorted(map(str, view.preference(partition, view.effective_n(n), copies=n)))
         if sorted(values) != primaries or len(set(values.values())) > 1:
-            found.append(f"{address!r} of partition {partition} belongs to {primaries}: {values}")
-    return found
+            problems.append(f"{address!r} of partition {partition} belongs to {primaries}: {values}")
+    return problems
 
 
-async def story(seed: int) -> None:
+async def scenario(seed: int) -> None:
     rng = random.Random(seed)
     async with Cluster(6, engine="log", partitions=16, spares=rng.choice((1, 2)), seed=seed) as cluster:
-        it = Story(cluster, rng)
+        workload = Workload(cluster, rng)
         for bucket in rng.sample(BUCKETS, 3):
             await cluster.node("n1").bucket_changes.set_properties(bucket, properties(rng))
         await cluster.wait_until(cluster.is_settled, "buckets have their copies", within_s=60)
         for _ in range(10):
-            await it.act(cluster.names)
+            await workload.act(cluster.names)
         for _ in range(rng.randint(1, 2)):
             if rng.random() < 0.3:
                 bucket = rng.choice(BUCKETS)
                 tags = bool(cluster.node("n2").buckets.get(bucket).properties.tags)
                 await cluster.node("n2").bucket_changes.set_properties(bucket, properties(rng, tags=tags))
             else:
-                await begin(cluster, it, rng)
-            await during(cluster, it, rng)
+                await start_layout_change(cluster, workload, rng)
+            await act_in_each_step(cluster, workload, rng)
         await cluster.pass_s(2)
         await cluster.wait_until(
             lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()),
@@ -190,42 +192,42 @@ async def story(seed: int) -> None:
         )
         await cluster.wait_until(cluster.no_hints, "all hints are delivered")
         assert misplaced(cluster) == []
-        await it.check()
+        await workload.check()
 
 
-async def begin(cluster: Cluster, it: Story, rng: random.Random) -> None:
-    """Commit a change of the layout, sometimes while an old replica is away and misses the first steps."""
+async def start_layout_change(cluster: Cluster, workload: Workload, rng: random.Random) -> None:
+    """Commit a layout change, sometimes while an old replica is isolated and misses the first steps."""
     changes = layout_change(rng, cluster)
-    there = list(cluster.names)
+    reachable = list(cluster.names)
     if rng.random() < 0.5:
         old = [str(name) for name in cluster.node("n1").members.state.layout.names if name != "n1"]
-        there.remove(absent := rng.choice(old))
+        reachable.remove(absent := rng.choice(old))
         await cluster.isolate(absent)
-        await it.act(there)
-    await change_layout(cluster, *changes, by=rng.choice(there))
-    if len(there) < len(cluster.names):
+        await workload.act(reachable)
+    await change_layout(cluster, *changes, by=rng.choice(reachable))
+    if len(reachable) < len(cluster.names):
         for _ in range(rng.randint(1, 6)):
-            await it.act(there)
+            await workload.act(reachable)
             await cluster.pass_s(rng.choice((0.01, 0.5)))
         await cluster.heal()
 
 
-async def during(cluster: Cluster, it: Story, rng: random.Random) -> None:
-    """Clients work in each step of a move, while a node is cut off or all are there."""
+async def act_in_each_step(cluster: Cluster, workload: Workload, rng: random.Random) -> None:
+    """Send client requests in each rebalancing step, with or without an isolated node."""
     seen: set[int] = set()
     for _ in range(2000):
         layout = cluster.node("n1").members.state.layout
         if layout.step not in seen:
             seen.add(layout.step)
-            await it.act(cluster.names)
+            await workload.act(cluster.names)
             if rng.random() < 0.6:
                 absent = rng.choice(cluster.names[1:])
                 await cluster.isolate(absent)
                 for _ in range(rng.randint(1, 5)):
-                    await it.act([name for name in cluster.names if name != absent])
+                    await workload.act([name for name in cluster.names if name != absent])
                 await cluster.heal()
             for _ in range(rng.randint(0, 4)):
-                await it.act(cluster.names)
+                await workload.act(cluster.names)
         if cluster.is_settled() and layout.is_settled:
             return
         await cluster.pass_s(0.02)
@@ -242,4 +244,4 @@ def test_each_bucket_is_whole_where_it_belongs_after_a_move(
     monkeypatch.setattr(cleanup, "PAGE_KEYS", 3)
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 3)
     monkeypatch.setattr(moves, "_LATE_S", 1.0)
-    run(story(seed))
+    run(scenario(seed))

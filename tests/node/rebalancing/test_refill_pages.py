@@ -1,4 +1,4 @@
-"""A refill starts only if a replica lacks much, copies every page, and stops at a refusal."""
+"""A refill starts only if a replica lacks many keys, copies every page, and stops at a refusal."""
 
 from __future__ import annotations
 
@@ -71,18 +71,18 @@ def test_a_full_replica_ends_the_refill():
         (600, 0, 20, []),
     ],
 )
-def test_pages_go_only_to_a_replica_that_lacks_much(common, here, there, directions):
-    asker, asked, copied = Side(1, partition_bits=0), Side(2, partition_bits=0), []
-    asker.fill(range(common + here))
-    asked.fill([*range(common), *range(1000, 1000 + there)])
+def test_pages_go_only_to_a_replica_that_lacks_many_keys(common, here, there, directions):
+    initiator, responder, copied = Side(1, partition_bits=0), Side(2, partition_bits=0), []
+    initiator.fill(range(common + here))
+    responder.fill([*range(common), *range(1000, 1000 + there)])
 
     async def note(direction):
         copied.append(direction)
 
-    talk = Talk(asker, asked)
-    talk.pages = SimpleNamespace(fetch=lambda *_: note("fetch"), send=lambda *_: note("send"))
-    talk.run()
-    assert (copied, asker.contents()) == (directions, asked.contents())
+    exchange = Talk(initiator, responder)
+    exchange.pages = SimpleNamespace(fetch=lambda *_: note("fetch"), send=lambda *_: note("send"))
+    exchange.run()
+    assert (copied, initiator.contents()) == (directions, responder.contents())
 
 
 def source_of(side, throttle=None, bytes_max=1 << 20):
@@ -99,7 +99,7 @@ def source_of(side, throttle=None, bytes_max=1 << 20):
 
 
 @pytest.mark.parametrize("is_cache", [False, True])
-def test_a_page_is_paced_and_omits_keys_that_were_evicted_meanwhile(is_cache):
+def test_page_is_throttled_and_omits_keys_that_were_evicted_meanwhile(is_cache):
     side, sizes = Side(), []
     side.buckets.set_properties(BUCKET, BucketProperties(evict=is_cache, bytes_max=1 << 30))
     side.fill([1])

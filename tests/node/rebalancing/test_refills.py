@@ -1,4 +1,4 @@
-"""A replica that lacks much gets pages, and no read relies on it meanwhile."""
+"""A replica that lacks many keys is refilled in pages, and reads do not rely on it meanwhile."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def write(nodes, numbers, value="v"):
     )
 
 
-async def miss(nodes, numbers):
+async def miss_writes(nodes, numbers):
     await write(nodes, range(COUNT), "old")
     await nodes.wait_until(nodes.equal)
     await nodes.cut_off("n3")
@@ -29,19 +29,19 @@ async def miss(nodes, numbers):
 async def wipe(nodes, name):
     await nodes.kill(name)
     node = await nodes.restart(name, files=SimFiles())
-    # A node that joins by a seed finds this out by itself.
+    # A node that joins through a seed detects this by itself.
     node.anti_entropy.is_empty = True
     return node
 
 
-@pytest.mark.parametrize("asker", ["n1", "n3"])
+@pytest.mark.parametrize("initiator", ["n1", "n3"])
 @pytest.mark.parametrize("missed", [range(0, COUNT, 2), range(COUNT, 2 * COUNT)], ids=["changed", "new"])
-def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, missed):
+def test_replica_that_missed_many_writes_is_refilled_whichever_side_initiates(initiator, missed):
     async def scenario():
         async with serving(3, "plain") as nodes:
-            await miss(nodes, missed)
-            await nodes.repair(asker)
-            total = nodes.node(asker).anti_entropy.statistics().total
+            await miss_writes(nodes, missed)
+            await nodes.repair(initiator)
+            total = nodes.node(initiator).anti_entropy.statistics().total
             assert nodes.equal()
             assert total.keys_repaired == len(missed)
             assert total.keys_compared <= 512
@@ -49,10 +49,10 @@ def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, mi
     run(scenario())
 
 
-def test_a_replica_that_has_missed_little_gets_only_that():
+def test_replica_that_missed_few_writes_is_repaired_without_a_refill():
     async def scenario():
         async with serving(3, "plain") as nodes:
-            await miss(nodes, range(0, COUNT, 20))
+            await miss_writes(nodes, range(0, COUNT, 20))
             await nodes.repair("n3")
             assert nodes.equal()
             assert nodes.node("n3").rebalancing.statistics().keys_received_total == 0
@@ -60,7 +60,7 @@ def test_a_replica_that_has_missed_little_gets_only_that():
     run(scenario())
 
 
-def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
+def test_refill_reports_its_progress_and_resumes_after_a_restart():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes, range(2 * COUNT))
@@ -69,7 +69,7 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
             node.anti_entropy.repair(None)
             await nodes.pass_s(2)
             assert 0 < node.keyspace.keys_here(BUCKET) < 2 * COUNT
-            texts = [one["text"] for one in (await overview_of(nodes, "n3").document())["troubles"]]
+            texts = [problem["text"] for problem in (await overview_of(nodes, "n3").document())["troubles"]]
             assert any(
                 text.startswith("Node n3 lost data and is rebuilding from its peers: 0 of 16")
                 for text in texts
@@ -115,7 +115,7 @@ def test_a_write_that_only_one_replica_still_has_is_read(reader, written, read, 
     run(scenario())
 
 
-def test_reads_go_on_if_another_node_dies_during_a_refill():
+def test_reads_succeed_if_another_node_dies_during_a_refill():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes, [1])

@@ -1,4 +1,4 @@
-"""Data that moves between nodes while clients work."""
+"""Rebalancing while clients read and write."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ CHANGES = {
 
 @pytest.mark.parametrize("name", CHANGES)
 def test_clients_do_not_notice_a_change_of_the_layout(name: str) -> None:
-    """Each read sees the last acknowledged write, whoever is asked, and nothing fails."""
+    """Each read sees the last acknowledged write through any node, and no request fails."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=64, spares=1) as cluster:
@@ -64,7 +64,7 @@ def test_clients_do_not_notice_a_change_of_the_layout(name: str) -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(3, 5), (3, 1), (1, 3), (5, 2)])
-def test_clients_do_not_notice_when_a_bucket_gets_other_copies(before: int, after: int) -> None:
+def test_clients_do_not_notice_a_change_of_the_replication_factor(before: int, after: int) -> None:
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=64) as cluster:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
@@ -82,8 +82,8 @@ def test_clients_do_not_notice_when_a_bucket_gets_other_copies(before: int, afte
 
 
 @pytest.mark.parametrize("w", [1, "local"])
-def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int | str) -> None:
-    """With such quorums one replica may alone have a write that was acknowledged."""
+def test_rebalancing_blocked_by_a_dead_node_names_the_command_that_unblocks_it(w: int | str) -> None:
+    """With these quorums, a single replica may hold the only copy of an acknowledged write."""
 
     async def scenario() -> None:
         async with Cluster(4, engine="log", spares=1, zones=("ams", "ams", "nyc", "nyc")) as cluster:
@@ -93,12 +93,12 @@ def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int
             await cluster.wait_until(lambda: not cluster.sees("n1", "n3"))
             await change_layout(cluster, {"action": "replace", "node": "n3", "with": "n4"})
             text = "start n3, or abandon data that has no other replica with `sadik remove n3`"
-            moves = cluster.node("n4").rebalancing
-            await cluster.wait_until(lambda: moves.waits.endswith(text), within_s=60)
+            rebalancing = cluster.node("n4").rebalancing
+            await cluster.wait_until(lambda: rebalancing.waits.endswith(text), within_s=60)
             for _ in range(50):
                 await cluster.pass_s(0.1)
-                assert moves.waits.endswith(text)
-            # Whoever is asked says so, and whoever wants the next change hears of it.
+                assert rebalancing.waits.endswith(text)
+            # Other nodes report the reason too, and so does an attempt to commit the next change.
             operator = cluster.node("n1").administration
             assert (await operator.moves())["waits_for"].endswith(text)
             plan = await operator.stage({"action": "weight", "node": "n2", "capacity": 50})
@@ -107,12 +107,12 @@ def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int
                 await operator.commit(plan["version"], force=False)
             cluster.node("n1").administration.remove("n3")
             await cluster.wait_until(cluster.is_settled, within_s=60)
-            assert moves.waits == ""
+            assert rebalancing.waits == ""
 
     run(scenario())
 
 
-def test_a_move_that_waits_for_a_dead_node_of_the_layout_says_how_to_go_back() -> None:
+def test_rebalancing_blocked_by_a_dead_node_of_the_layout_suggests_a_revert() -> None:
     async def scenario() -> None:
         async with Cluster(4, engine="log", spares=1) as cluster:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=1))
@@ -128,8 +128,8 @@ def test_a_move_that_waits_for_a_dead_node_of_the_layout_says_how_to_go_back() -
     run(scenario())
 
 
-def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A request that was coordinated by the layout before may still write to an old replica."""
+def test_rebalancing_ends_only_when_no_late_request_can_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A request that was coordinated under the previous layout may still write to an old replica."""
     monkeypatch.setattr(moves, "_LATE_S", 2.0)
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Spaces that a scan leaves out: those of buckets with another N, their elements, and what flushes left."""
+"""Spaces that a scan skips: those of buckets with another N, their elements, and flushed spaces."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.storage.memory_engine import MemoryEngine
 
 
-def test_spaces_of_others_follow_every_change_of_a_bucket() -> None:
-    """A scan by yesterday's list would copy too much, or leave out what must come."""
+def test_skipped_spaces_follow_every_change_of_a_bucket() -> None:
+    """A scan with a stale list would copy too much, or skip data that must be copied."""
     buckets = BucketRegistry(MemoryEngine())
     spaces = SkippedSpaces(buckets)
     own = buckets.for_write(b"own").space

@@ -1,4 +1,4 @@
-"""Anti-entropy takes messages of the greatest size, and never reports a partition that it has not covered."""
+"""Anti-entropy accepts messages of maximum size, and never reports a partition that it has not covered."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def ask(side, question, kind):
 
 
 @pytest.mark.parametrize(
-    ("most", "question"),
+    ("limit", "make_request"),
     [
         (
             messages.SETS_KEYS_MAX,
@@ -34,21 +34,21 @@ def ask(side, question, kind):
         (messages.LEAVES_MAX, lambda count: messages.Keys(3, messages.pack(range(count), 4), b"")),
     ],
 )
-def test_a_question_may_reach_its_limit(most, question):
+def test_request_may_reach_its_size_limit(limit, make_request):
     side = Side()
-    for count in (1, most):
-        assert side.answers.answer(question(count))
-    for count in (0, most + 1):
+    for count in (1, limit):
+        assert side.answers.answer(make_request(count))
+    for count in (0, limit + 1):
         with pytest.raises(ProtocolError):
-            side.answers.answer(question(count))
+            side.answers.answer(make_request(count))
 
 
 @pytest.mark.parametrize(("share", "count"), [(0.5, 2), (2, 1)])
-def test_an_answer_fills_a_page_and_has_at_least_one_value(share, count):
+def test_reply_fills_a_page_and_has_at_least_one_value(share, count):
     side = Side()
     side.fill(range(3), bytes(int(messages.PAGE_BYTES_MAX * share) - len(one(1, 1, b""))))
-    question = messages.Sets(b"".join(map(address, range(3))), bytes(24), bytes(24))
-    assert len(ask(side, question, messages.Items).sets) == count
+    request = messages.Sets(b"".join(map(address, range(3))), bytes(24), bytes(24))
+    assert len(ask(side, request, messages.Items).sets) == count
     listing = side.local_replica.list_keys(3, range(1 << side.local_replica.bits), b"")
     assert (len(listing.digests) // 16, bool(listing.last)) == (count, True)
 
@@ -63,31 +63,31 @@ def test_a_page_of_keys_must_advance(digests, last):
     "fault", ["none", "unreadable", "refused", "moving", "rebuilt here", "rebuilt there"]
 )
 def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
-    here, there, roots = Side(1), Side(2), []
-    there.fill([1])
+    local, remote, roots = Side(1), Side(2), []
+    remote.fill([1])
 
     async def call(payload):
-        match question := messages.decode_exchange_request(payload), fault:
+        match request := messages.decode_exchange_request(payload), fault:
             case messages.Roots(), "rebuilt here" if roots:
-                here.trees.rebuild()
+                local.trees.rebuild()
             case messages.Roots(), _:
-                roots.append(question)
+                roots.append(request)
             case messages.Nodes(), "rebuilt there":
-                there.trees.rebuild()
+                remote.trees.rebuild()
             case messages.Sets(), "unreadable":
-                there.engine.corrupt = {address(1)}
+                remote.engine.corrupt = {address(1)}
             case messages.Sets(), "refused":
-                there.engine.put(address(1), name_of(1), one(1, STAMP), there.buckets.get(BUCKET).space)
-        return there.answers.answer(question)
+                remote.engine.put(address(1), name_of(1), one(1, STAMP), remote.buckets.get(BUCKET).space)
+        return remote.answers.answer(request)
 
     async def pause():
         if fault == "moving":
-            here.put(1, one(2, 5 + len(roots)))
-            there.put(1, one(1, 5 + len(roots)))
+            local.put(1, one(2, 5 + len(roots)))
+            remote.put(1, one(1, 5 + len(roots)))
 
     comparison = MerkleComparison(
-        here.local_replica,
-        begin=here.begin(),
+        local.local_replica,
+        begin=local.begin(),
         shared=lambda n: range(8),
         progress=ExchangeProgress(),
         call=call,
@@ -96,7 +96,7 @@ def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
     )
     run(comparison.run(3))
     assert {*range(8)} - comparison.covered == (
-        set() if fault == "none" else {here.trees.partition_of(address(1))}
+        set() if fault == "none" else {local.trees.partition_of(address(1))}
     )
 
 
@@ -112,7 +112,7 @@ async def test_a_round_waits_until_flushed_keys_have_left_the_trees(flushing):
     assert await service.compare_with_live(30_000)
 
 
-def test_a_set_may_fill_a_message_and_the_first_larger_ones_are_reported(caplog):
+def test_version_set_may_fill_a_message_and_the_first_oversized_ones_are_reported(caplog):
     side, push = Side(), AsyncMock(side_effect=lambda items: bytes(len(items)))
     oversized = OversizedSets(side.engine, 160 << 10)
     payload = bytes(oversized.bytes_max - len(one(1, 1, b"")))

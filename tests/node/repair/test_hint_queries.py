@@ -43,7 +43,7 @@ def test_the_elements_of_a_key_leave_out_void_and_unreadable_hints(store, engine
     assert (store.sets_for([elements[1][0]]), on_lost.call_count) == ([b""], 2)
 
 
-def test_only_hints_with_version_sets_concern_readers(store):
+def test_only_hints_with_version_sets_are_visible_to_reads(store):
     add_keys(store, C, range(10, 20))
     assert not store.may_have_sets(key_of(10))
     for number in range(5):
@@ -53,7 +53,7 @@ def test_only_hints_with_version_sets_concern_readers(store):
     assert store.sets_for([key_of(1), key_of(2)], len(set_of(1))) == [set_of(1)]
 
 
-def test_a_removed_record_ends_only_the_hints_that_rely_on_it(store):
+def test_removing_a_record_discards_only_the_hints_that_rely_on_it(store):
     add_keys(store, B, [1, 3])
     store.add_sets(B, [item_of(2)])
     assert store.indices_of_key_hints(key_of(0) + key_of(1) + key_of(2)) == {B: [1]}

@@ -21,7 +21,7 @@ PEERS = THREE_SITES.names[1:]
 
 
 class Sender:
-    """A node of three sites whose pushes take a second."""
+    """A node in a three-site cluster. Each of its pushes takes a second."""
 
     def __init__(self, owners, count=50):
         clock, engine = NodeClock(asyncio.get_running_loop(), 0), MemoryEngine()
@@ -76,7 +76,7 @@ async def test_a_void_hint_is_removed_without_being_sent():
     await sender.connect()
     assert await sender.replay.wait(5)
     assert sender.received == {"n003": 1}
-    # It rests after reading the page, preparing it and removing it, and after finding no further page.
+    # The throttle rests after the page is read, prepared and removed, and after no further page is found.
     assert (sender.throttle.rest.await_count, sender.throttle.count.call_count) == (4, 1)
 
 

@@ -1,4 +1,4 @@
-"""A key whose siblings fit into no message holds up no other key, and the doctor names it."""
+"""A key whose siblings exceed the message limit blocks no other key, and the doctor reports it."""
 
 from __future__ import annotations
 
@@ -20,32 +20,36 @@ def short_messages(monkeypatch):
     monkeypatch.setattr(
         clusters,
         "SimulatedLinks",
-        lambda *given, **named: links(*given, **named | {"payload_bytes_max": MESSAGE_BYTES}),
+        lambda *arguments, **options: links(*arguments, **options | {"payload_bytes_max": MESSAGE_BYTES}),
     )
 
 
-async def write_at(one, name):
-    """Give a node that is cut off an oversized key, and many small ones."""
+async def write_at(cluster, name):
+    """Write an oversized key and many small ones to an isolated node."""
     for _ in range(3):
-        await one.plain(name).write(BUCKET, b"big", bytes(800_000), context=None, metadata=b"", options=ALONE)
-    await one.answer(one.submit(name, [(SET, key, b"v") for key in KEYS], options=ALONE))
+        await cluster.plain(name).write(
+            BUCKET, b"big", bytes(800_000), context=None, metadata=b"", options=ALONE
+        )
+    await cluster.answer(cluster.submit(name, [(SET, key, b"v") for key in KEYS], options=ALONE))
 
 
-def has_small_keys(one, *names):
-    return all(one.holds(name, key) for name in names for key in KEYS)
+def has_small_keys(cluster, *names):
+    return all(cluster.holds(name, key) for name in names for key in KEYS)
 
 
 async def findings(overview):
-    return [it for it in (await overview.document())["troubles"] if it["text"].startswith("Key")]
+    return [
+        problem for problem in (await overview.document())["troubles"] if problem["text"].startswith("Key")
+    ]
 
 
-async def follow_the_advice(one, name):
-    overview = {it: overview_of(one, it) for it in one.lives}["n2"]
+async def follow_the_advice(cluster, name):
+    overview = {node: overview_of(cluster, node) for node in cluster.lives}["n2"]
     (finding,) = await findings(overview)
     assert finding["text"].startswith(f"Key big in bucket 0 has 2 MiB of siblings on node {name}")
     assert f"SET on node {name}" in finding["advice"]
-    assert await one.connect(name).call(b"SET", b"big", b"small") == b"+OK\r\n"
-    await one.pass_s(2)
+    assert await cluster.connect(name).call(b"SET", b"big", b"small") == b"+OK\r\n"
+    await cluster.pass_s(2)
     assert await findings(overview) == []
 
 
@@ -63,20 +67,20 @@ def test_hints_of_other_keys_are_delivered():
     run(scenario())
 
 
-@pytest.mark.parametrize("asker", ["n1", "n3"])
-def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
+@pytest.mark.parametrize("initiator", ["n1", "n3"])
+def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(initiator):
     async def scenario():
         async with Cluster(3, engine="log") as cluster:
             await cluster.isolate("n1")
             await write_at(cluster, "n1")
-            listen = cluster.deafen("n2"), cluster.deafen("n3")
+            undeafen = cluster.deafen("n2"), cluster.deafen("n3")
             await cluster.heal()
             await cluster.wait_until(cluster.no_hints, "all hints are lost", within_s=60)
-            for again in listen:
-                again()
+            for restore in undeafen:
+                restore()
             assert not has_small_keys(cluster, "n3")
-            await cluster.repair(asker)
-            exchange = cluster.node(asker).anti_entropy
+            await cluster.repair(initiator)
+            exchange = cluster.node(initiator).anti_entropy
             assert has_small_keys(cluster, "n3")
             assert (exchange.statistics().errors, exchange.last_round_for_proof) == ((), 0)
             await follow_the_advice(cluster, "n1")
@@ -86,7 +90,7 @@ def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
     run(scenario())
 
 
-def test_a_move_copies_other_keys_and_ends_once_the_key_is_replaced():
+def test_rebalancing_copies_other_keys_and_ends_once_the_key_is_replaced():
     async def scenario():
         async with Cluster(2, engine="log", spares=1, partitions=8) as cluster:
             await write_at(cluster, "n1")

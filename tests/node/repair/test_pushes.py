@@ -1,4 +1,4 @@
-"""Sets sent for repair: each is known to have arrived or not, and a far node gets only what it lacks."""
+"""Repair pushes: each version set gets a status, and a node in another site gets only those that it lacks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ITEMS = [(address(key), name_of(key), one(1, key)) for key in range(4)]
 
 
 class Peer:
-    """Another node: ``payloads`` are its replies to repairs, ``flags`` what it says to a comparison."""
+    """A fake peer. ``payloads`` are its replies to repairs, and ``flags`` is its reply to a comparison."""
 
     def __init__(self, *payloads: bytes, flags: Flags | None = None) -> None:
         self.payloads = list(payloads)
@@ -50,12 +50,12 @@ def view(site: str) -> Any:
         (b"\0\0\0", [replica.INVALID] * 4),
     ],
 )
-def test_only_what_is_stored_counts_as_arrived(reply: bytes, statuses: list[int]) -> None:
-    """A hint for which the answer does not stand is kept."""
+def test_only_stored_version_sets_count_as_delivered(reply: bytes, statuses: list[int]) -> None:
+    """A hint is kept unless the reply confirms it."""
     assert list(asyncio.run(push(Peer(reply), NODE, ITEMS, "hint"))) == statuses  # type: ignore[arg-type]
 
 
-def test_nothing_to_push_is_refused() -> None:
+def test_empty_push_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="empty list of records"):
         asyncio.run(push(Peer(), NODE, [], "hint"))  # type: ignore[arg-type]
 
@@ -70,7 +70,7 @@ def test_nothing_to_push_is_refused() -> None:
         ("b", Flags("another layout", b""), [0, 1, 2, 3]),
     ],
 )
-def test_far_node_gets_what_it_lacks(site: str, flags: Flags | None, sent: list[int]) -> None:
+def test_remote_node_gets_only_what_it_lacks(site: str, flags: Flags | None, sent: list[int]) -> None:
     peer = Peer(bytes((replica.LIMIT,)) * len(sent), flags=flags)
     statuses = asyncio.run(push_hints(peer, view(site), NODE, ITEMS))  # type: ignore[arg-type]
     assert peer.sent == [ITEMS[number][1] for number in sent]

@@ -1,4 +1,5 @@
-"""A round of anti-entropy counts as complete only if it has left nothing out. Proofs rely on that."""
+"""An anti-entropy round counts as complete only if it has skipped nothing. Tombstone purging relies on
+that."""
 
 from __future__ import annotations
 
@@ -158,8 +159,8 @@ def test_two_of_three_sites_compare_each_partition_once(down):
     shared = [
         p
         for view in views
-        for far in {"n001", "n004"} & up
-        for p in shared_partitions(view, far, n, once_per_site=True)
+        for remote in {"n001", "n004"} & up
+        for p in shared_partitions(view, remote, n, once_per_site=True)
     ]
     assert sorted(shared) == shared_partitions(views[0], "n003", n, once_per_site=True) == list(range(16))
     assert shared_partitions(views[0], "n001", n) == list(range(16))
@@ -171,8 +172,8 @@ async def test_a_round_waits_briefly_for_a_flush_to_spread(refusals, expected):
     """A failback needs one round without a failure, and some buckets are flushed every few seconds."""
     cluster, service = started()
     side = cluster.sides[SECOND]
-    facts = chain([b"flushed"] * refusals, repeat(side.facts))
-    cluster.on_call = lambda node: setattr(side, "facts", next(facts))
+    bucket_metadata = chain([b"flushed"] * refusals, repeat(side.facts))
+    cluster.on_call = lambda node: setattr(side, "facts", next(bucket_metadata))
     service.repair(None)
     await pass_ms(10_000)
     assert results(service) == expected
@@ -219,17 +220,17 @@ async def test_a_round_repairs_no_loss_if_the_layout_changes_during_its_last_cal
 @in_virtual_time
 async def test_a_refill_also_fetches_the_keys_that_clients_keep_writing():
     cluster, service = started(count=2)
-    here, there = cluster.sides.values()
-    there.put(1, one(9, 1, b"sibling"))
+    local, remote = cluster.sides.values()
+    remote.put(1, one(9, 1, b"sibling"))
 
     async def write_during_pause():
-        for side in (here, there):
+        for side in (local, remote):
             side.put(1, one(1, 5 + len(cluster.calls)))
 
     service._pause = write_during_pause
     service.is_empty = True
     await pass_ms(1000)
-    assert (service.is_empty, b"sibling" in here.get(1)) == (False, True)
+    assert (service.is_empty, b"sibling" in local.get(1)) == (False, True)
 
 
 @in_virtual_time

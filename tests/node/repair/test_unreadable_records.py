@@ -1,4 +1,4 @@
-"""What becomes of records that cannot be read, and of what else there may have been."""
+"""Repair of unreadable records, and of records that a lost region of the log may have held."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ from tests.node.exchange_sides import BUCKET, ExchangeCluster, Side, address, on
 KEY = 7
 
 
-def rot(side: Side, key: int = KEY) -> None:
-    """A record rots, and the trees are built anew, as when a read has met it."""
+def corrupt_record(side: Side, key: int = KEY) -> None:
+    """Corrupt a record and rebuild the trees, as happens when a read finds it."""
     side.engine.corrupt.add(address(key))
     side.trees.rebuild()
     side.build()
 
 
-def only_copy(cluster: ExchangeCluster) -> Side:
-    """A write that got to the first node alone, and rotted there; beside keys that all have."""
+def corrupt_only_copy(cluster: ExchangeCluster) -> Side:
+    """Corrupt a write that reached only the first node. All nodes also share some intact keys."""
     for side in cluster.sides.values():
         side.fill([1, 2, 3])
     first = cluster.sides[cluster.names[0]]
     first.put(KEY, one(9, 9))
-    rot(first)
+    corrupt_record(first)
     return first
 
 
-def silence(cluster: ExchangeCluster, name: NodeId) -> None:
-    """Have a node answer nobody."""
+def make_unreachable(cluster: ExchangeCluster, name: NodeId) -> None:
+    """Fail all calls to a node."""
 
     def refuse(node: NodeId) -> None:
         if node == name:
@@ -47,9 +47,9 @@ def silence(cluster: ExchangeCluster, name: NodeId) -> None:
     cluster.on_call = refuse
 
 
-def test_what_no_other_replica_has_is_given_up() -> None:
+def test_record_that_no_other_replica_has_is_given_up() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         assert first.get(KEY) is None
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
@@ -60,18 +60,18 @@ def test_what_no_other_replica_has_is_given_up() -> None:
     run(scenario)
 
 
-def test_the_timer_does_it_too() -> None:
+def test_periodic_round_gives_up_such_a_record_too() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         await cluster.until(lambda: first.get(KEY) == b"")
 
     run(scenario, interval_ms=1)
 
 
-def test_it_stays_an_error_until_every_other_replica_has_said_so() -> None:
+def test_record_stays_an_error_until_all_other_replicas_report_it_absent() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
-        silence(cluster, cluster.names[2])
+        first = corrupt_only_copy(cluster)
+        make_unreachable(cluster, cluster.names[2])
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
         cluster.on_call = lambda node: None
@@ -91,19 +91,19 @@ def test_replicas_that_a_bucket_is_about_to_lose_are_asked_too() -> None:
         first, *_, last = (cluster.sides[settled.names[i]] for i in settled.order[partition])
         for side in (first, last):
             side.put(KEY, one(9, 9))
-        rot(first)
+        corrupt_record(first)
         await cluster.repair(next(name for name, side in cluster.sides.items() if side is first))
         assert first.get(KEY) == one(9, 9)
 
     run(scenario, count=5)
 
 
-def test_what_another_replica_cannot_read_either_is_not_nothing() -> None:
+def test_record_that_is_unreadable_on_another_replica_too_is_not_given_up() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         second = cluster.sides[cluster.names[1]]
         second.put(KEY, one(9, 9))
-        rot(second)
+        corrupt_record(second)
         for name in cluster.names:
             await cluster.repair(name)
         assert first.get(KEY) is None
@@ -113,9 +113,9 @@ def test_what_another_replica_cannot_read_either_is_not_nothing() -> None:
 
 
 @pytest.mark.parametrize("holder", [1, 2])
-def test_what_another_replica_has_is_brought_back(holder: int) -> None:
+def test_record_is_restored_from_another_replica(holder: int) -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         other = cluster.sides[cluster.names[holder]]
         other.put(KEY, one(9, 9))
         await cluster.repair(cluster.names[0])
@@ -125,14 +125,13 @@ def test_what_another_replica_has_is_brought_back(holder: int) -> None:
     run(scenario)
 
 
-def test_it_is_brought_back_from_nodes_that_hints_wait_for_here() -> None:
-    """Found by a seed (rot/5000770): hints that name an unreadable key cannot be delivered, and whom hints
-    wait for is left out of the timer's comparisons. All others are asked: each may have missed a write.
-    """
+def test_record_is_restored_from_nodes_with_pending_hints() -> None:
+    """Found by a seed (rot/5000770): hints for an unreadable key cannot be delivered, and periodic rounds
+    skip nodes with pending hints. All other replicas are asked, because each may have missed a write."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         cluster.hints.waiting = set(cluster.names)
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         for name, actor in zip(cluster.names[1:], (7, 8), strict=True):
             cluster.sides[name].put(KEY, one(actor, 9))
         await cluster.until(lambda: first.get(KEY) is not None)
@@ -143,8 +142,9 @@ def test_it_is_brought_back_from_nodes_that_hints_wait_for_here() -> None:
 
 
 @pytest.mark.parametrize("is_listed", [False, True])
-def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> None:
-    """An old hint makes the key readable again; what has rotted is still with another replica alone."""
+def test_overwriting_with_an_older_version_set_does_not_end_the_repair(is_listed: bool) -> None:
+    """An old hint makes the key readable again, but only another replica has the version that was
+    corrupted."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         cluster.hints.waiting = set(cluster.names)
@@ -152,12 +152,12 @@ def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> N
         for side in (first, second):
             side.put(KEY, one(9, 9))
         if is_listed:
-            rot(first)
+            corrupt_record(first)
         else:
             first.engine.corrupt.add(address(KEY))
         first.put(KEY, one(8, 1))
         assert first.get(KEY) == one(8, 1)
-        silence(cluster, cluster.names[2])
+        make_unreachable(cluster, cluster.names[2])
         rounds = cluster.services[cluster.names[0]].statistics
         await cluster.until(lambda: rounds().rounds > 1)
         cluster.on_call = lambda node: None
@@ -169,25 +169,25 @@ def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> N
     run(scenario, interval_ms=1)
 
 
-def listen(cluster: ExchangeCluster, name: NodeId, hear: Callable[[], None]) -> None:
-    """Call ``hear`` when a node is asked what it has of ``KEY``."""
+def on_key_request(cluster: ExchangeCluster, name: NodeId, callback: Callable[[], None]) -> None:
+    """Call ``callback`` when a node is asked for its version set of ``KEY``."""
     answer = cluster.handlers[name]
 
-    def asked(node: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
-        question = messages.decode_exchange_request(payload)
-        if isinstance(question, messages.Sets) and question.digests == address(KEY):
-            hear()
+    def handle(node: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
+        request = messages.decode_exchange_request(payload)
+        if isinstance(request, messages.Sets) and request.digests == address(KEY):
+            callback()
         return answer(node, payload)
 
-    cluster.handlers[name] = asked
+    cluster.handlers[name] = handle
 
 
-def test_what_is_written_again_meanwhile_stays() -> None:
-    """Here, after the others have said that they have nothing."""
+def test_record_rewritten_during_the_repair_is_kept() -> None:
+    """It is written locally, after the other replicas have reported it absent."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
-        listen(cluster, cluster.names[2], lambda: first.put(KEY, one(8, 8)))
+        first = corrupt_only_copy(cluster)
+        on_key_request(cluster, cluster.names[2], lambda: first.put(KEY, one(8, 8)))
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == one(8, 8)
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
@@ -195,15 +195,16 @@ def test_what_is_written_again_meanwhile_stays() -> None:
     run(scenario)
 
 
-def test_the_same_is_not_nothing() -> None:
-    """The others had the same as this node when they were asked, and then it rotted here."""
+def test_equal_reply_is_not_mistaken_for_an_absent_record() -> None:
+    """The other replicas had the same version set when they were asked, and then the local one was
+    corrupted."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         for side in cluster.sides.values():
             side.put(KEY, one(8, 1))
         assert first.trees.unreadable
-        listen(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
+        on_key_request(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
@@ -211,14 +212,14 @@ def test_the_same_is_not_nothing() -> None:
     run(scenario)
 
 
-def test_a_record_that_rots_while_the_replicas_are_asked_is_not_lost() -> None:
+def test_record_corrupted_while_the_replicas_are_asked_is_not_lost() -> None:
     """The others have it, so purging and rebalancing must still wait for its repair."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         for side in cluster.sides.values():
             side.put(KEY, one(8, 1))
-        listen(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
+        on_key_request(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
         await cluster.repair(cluster.names[0])
         assert first.trees.unreadable == {address(KEY): False}
         assert cluster.services[cluster.names[0]].last_round_for_proof == 0
@@ -226,11 +227,11 @@ def test_a_record_that_rots_while_the_replicas_are_asked_is_not_lost() -> None:
     run(scenario)
 
 
-def test_a_node_in_doubt_does_not_say_that_it_has_nothing() -> None:
+def test_unverified_replica_does_not_report_a_record_as_absent() -> None:
     """It may have had the key."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         cluster.sides[cluster.names[1]].engine.doubtful = True
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
@@ -241,9 +242,9 @@ def test_a_node_in_doubt_does_not_say_that_it_has_nothing() -> None:
     run(scenario)
 
 
-def test_what_the_disk_may_give_another_time_is_not_given_up() -> None:
+def test_record_with_a_transient_read_error_is_not_given_up() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         first.engine.refusing = True
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
@@ -254,18 +255,18 @@ def test_what_the_disk_may_give_another_time_is_not_given_up() -> None:
     run(scenario)
 
 
-def test_who_does_not_answer_is_asked_once_in_a_round() -> None:
-    """Each time would take a timeout, and there may be thousands of such records."""
+def test_unresponsive_replica_is_asked_only_once_per_round() -> None:
+    """Each request would wait for a timeout, and there may be thousands of such records."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         for key in range(10, 30):
             first.put(key, one(9, key))
             first.engine.corrupt.add(address(key))
-        rot(first)
-        silence(cluster, cluster.names[1])
+        corrupt_record(first)
+        make_unreachable(cluster, cluster.names[1])
         await cluster.repair(cluster.names[0])
-        # For the comparison, and for the first of the records.
+        # Once for the comparison, and once for the first record.
         assert cluster.calls.count((cluster.names[0], cluster.names[1])) == 2
         cluster.on_call = lambda node: None
         await cluster.repair(cluster.names[0])
@@ -276,7 +277,7 @@ def test_who_does_not_answer_is_asked_once_in_a_round() -> None:
 
 def test_a_bug_does_not_end_the_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         service = cluster.services[cluster.names[0]]
 
         def fail(digest: object) -> bool:
@@ -290,15 +291,15 @@ def test_a_bug_does_not_end_the_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario, interval_ms=1)
 
 
-def test_single_copies_are_not_given_up_and_no_others_are_kept_for_them() -> None:
-    """Nobody else is expected to have a single copy; whose record it is the engine knows."""
+def test_only_records_of_buckets_with_one_replica_are_never_given_up() -> None:
+    """With n=1 no other node is expected to have the record. The engine knows each record's bucket."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         first.put(KEY, one(9, 9), b"single")
         first.engine.corrupt.add(address(KEY, b"single"))
-        rot(first)
+        corrupt_record(first)
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
         assert first.get(KEY, b"single") is None
@@ -309,9 +310,9 @@ def test_single_copies_are_not_given_up_and_no_others_are_kept_for_them() -> Non
     run(scenario)
 
 
-def test_what_is_of_no_known_bucket_may_be_a_single_copy() -> None:
+def test_record_of_an_unknown_bucket_is_kept_while_any_bucket_has_one_replica() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         first.engine.spaceless = True
         await cluster.repair(cluster.names[0])
@@ -323,9 +324,9 @@ def test_what_is_of_no_known_bucket_may_be_a_single_copy() -> None:
     run(scenario)
 
 
-def test_a_full_disk_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         service = cluster.services[cluster.names[0]]
 
         def refuse(digest: object) -> int:
@@ -342,8 +343,8 @@ def test_a_full_disk_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario)
 
 
-def test_so_many_are_known_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The others are met by the next build."""
+def test_number_of_tracked_unreadable_records_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next rebuild of the trees finds the others."""
     monkeypatch.setattr(trees, "UNREADABLE_MAX", 2)
     side = Side()
     side.fill(range(5))
@@ -354,13 +355,12 @@ def test_so_many_are_known_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(side.trees.unreadable) == 2
 
 
-# Doubt.
+# Unverified data
 
 
-def test_a_node_in_doubt_first_gets_what_others_have_and_then_gives_up_the_rest() -> None:
-    """Found by seeds (default/7001018, 7001521): a disk failed at a start, and every key that nobody had
-    stayed an error on that node.
-    """
+def test_unverified_node_fetches_the_peers_data_before_it_gives_up_the_rest() -> None:
+    """Found by seeds (default/7001018, 7001521): a disk failed at startup, and every key that no replica had
+    remained an error on that node."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         last = cluster.sides[cluster.names[2]]
@@ -370,7 +370,7 @@ def test_a_node_in_doubt_first_gets_what_others_have_and_then_gives_up_the_rest(
         await cluster.repair(cluster.names[2])
         assert [last.get(key) for key in (1, 2, 3)] == [one(1, key) for key in (1, 2, 3)]
         assert last.engine.in_doubt
-        # What came from the one goes to the other, and then there is nothing left to do.
+        # The next round pushes each peer's keys to the other, and the one after it finds no differences.
         await cluster.repair(cluster.names[2])
         assert last.engine.in_doubt
         await cluster.repair(cluster.names[2])
@@ -379,8 +379,8 @@ def test_a_node_in_doubt_first_gets_what_others_have_and_then_gives_up_the_rest(
     run(scenario)
 
 
-def test_the_timer_of_a_node_in_doubt_compares_with_all() -> None:
-    """Also with those whose part it would be to ask."""
+def test_periodic_rounds_of_an_unverified_node_include_all_peers() -> None:
+    """They include the peers that would normally initiate the exchange."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         last = cluster.sides[cluster.names[2]]
@@ -390,11 +390,11 @@ def test_the_timer_of_a_node_in_doubt_compares_with_all() -> None:
     run(scenario, interval_ms=1)
 
 
-def test_doubt_lasts_while_another_node_cannot_be_asked() -> None:
+def test_node_stays_unverified_while_a_peer_is_unreachable() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.sides[cluster.names[0]]
         first.engine.doubtful = True
-        silence(cluster, cluster.names[2])
+        make_unreachable(cluster, cluster.names[2])
         await cluster.repair(cluster.names[0])
         assert first.engine.in_doubt
         cluster.on_call = lambda node: None
@@ -406,7 +406,7 @@ def test_doubt_lasts_while_another_node_cannot_be_asked() -> None:
     run(scenario)
 
 
-def test_doubt_lasts_while_a_bucket_has_single_copies() -> None:
+def test_node_stays_unverified_while_a_bucket_has_one_replica() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.sides[cluster.names[0]]
         first.engine.doubtful = True
@@ -417,11 +417,11 @@ def test_doubt_lasts_while_a_bucket_has_single_copies() -> None:
     run(scenario)
 
 
-def test_nothing_is_given_up_of_single_keys_in_doubt() -> None:
-    """Such a record may be readable after all, once the doubt has ended."""
+def test_unverified_node_gives_up_no_record() -> None:
+    """Such a record may turn out to be readable once the node is verified."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
-        first = only_copy(cluster)
+        first = corrupt_only_copy(cluster)
         first.engine.doubtful = True
         cluster.on_call = lambda node: setattr(first.engine, "doubtful", True)
         await cluster.repair(cluster.names[0])

@@ -19,7 +19,7 @@ from tests.api.resp_node import HandWorker
 from tests.node.coordinator.scripted_peers import THREE_SITES, Scripted, item_of, version
 from tests.node.store import GET, flight_of
 
-NEAR, FAR = "n003", "n001"
+SAME_SITE, REMOTE = "n003", "n001"
 ITEM = item_of(1, version(b"v"))
 PACKET = encode_items([ITEM], WRITE)
 FIRST = bytes(4)
@@ -39,8 +39,8 @@ class Replica(Scripted):
             view=lambda: self.batches.view,
         )
 
-    def receive(self, kind, *payloads, sender=FAR):
-        """Take some messages in one turn, and return the messages that they cause."""
+    def receive(self, kind, *payloads, sender=REMOTE):
+        """Handle some messages in one turn, and return the messages sent in response."""
         self.peers.sent = []
         self.peers.handlers[kind]([(sender, Frame(kind, *message)) for message in enumerate(payloads)])
         return self.peers.sent
@@ -49,21 +49,21 @@ class Replica(Scripted):
 @pytest.mark.parametrize("kind", [Kind.SETS, Kind.REPAIRS, Kind.HINTED])
 def test_a_malformed_packet_fails_alone(kind):
     assert Replica().receive(kind, b"garbage", encode_items([ITEM], WRITE, b"n002")) == [
-        (FAR, kind | REPLY, 0, bytes((replica.INVALID,))),
-        (FAR, kind | REPLY, 1, b""),
+        (REMOTE, kind | REPLY, 0, bytes((replica.INVALID,))),
+        (REMOTE, kind | REPLY, 1, b""),
     ]
 
 
 def test_a_malformed_read_gets_no_answer():
     reads = packets.encode_reads(flight_of((GET, b"a")).batch, FIRST)
-    assert Replica().receive(Kind.READS, b"garbage", reads) == [(FAR, Kind.READS | REPLY, 1, b"")]
+    assert Replica().receive(Kind.READS, b"garbage", reads) == [(REMOTE, Kind.READS | REPLY, 1, b"")]
 
 
 @pytest.mark.parametrize("kind", [Kind.SETS, Kind.HINTED])
 def test_an_overfull_replica_refuses_new_values(kind):
     node = Replica()
     node.store.memory.note(2, 1)
-    assert node.receive(kind, PACKET) == [(FAR, kind | REPLY, 0, bytes((NO_MEMORY,)))]
+    assert node.receive(kind, PACKET) == [(REMOTE, kind | REPLY, 0, bytes((NO_MEMORY,)))]
 
 
 def test_only_a_refill_learns_which_sets_were_new():
@@ -74,19 +74,24 @@ def test_only_a_refill_learns_which_sets_were_new():
     assert answers == [bytes((replica.MERGED,)), bytes((replica.KNOWN,)), b""]
 
 
-def test_a_relay_passes_sets_on_or_tells_the_coordinator_that_it_cannot():
-    node, request = Replica(), encode(SpreadMessage(PACKET, (RelayedSets(NEAR, 9, FIRST),)))
-    own, passed = (FAR, Kind.SETS | REPLY, 1, b""), encode(PassedMessage(FAR, PACKET))
-    assert node.receive(Kind.SPREAD, b"garbage", request) == [(NEAR, Kind.PASSED, 9, passed), own]
-    assert Replica().receive(Kind.PASSED, b"garbage", passed, sender=NEAR) == [own]
+def test_relay_forwards_sets_or_tells_the_coordinator_that_it_cannot():
+    node, request = Replica(), encode(SpreadMessage(PACKET, (RelayedSets(SAME_SITE, 9, FIRST),)))
+    own, passed = (REMOTE, Kind.SETS | REPLY, 1, b""), encode(PassedMessage(REMOTE, PACKET))
+    assert node.receive(Kind.SPREAD, b"garbage", request) == [(SAME_SITE, Kind.PASSED, 9, passed), own]
+    assert Replica().receive(Kind.PASSED, b"garbage", passed, sender=SAME_SITE) == [own]
     send = node.peers.send
-    node.peers.send = lambda to, *message: to != NEAR and send(to, *message)
-    assert node.receive(Kind.SPREAD, b"garbage", request) == [(FAR, Kind.SPREAD | REPLY, 9, b""), own]
+    node.peers.send = lambda to, *message: to != SAME_SITE and send(to, *message)
+    assert node.receive(Kind.SPREAD, b"garbage", request) == [(REMOTE, Kind.SPREAD | REPLY, 9, b""), own]
 
 
 @pytest.mark.parametrize(
     ("sender", "options", "receivers"),
-    [(FAR, {}, [NEAR]), (NEAR, {}, []), (FAR, {"down": [NEAR]}, []), (FAR, {"n": "z1=2,z2=2"}, [])],
+    [
+        (REMOTE, {}, [SAME_SITE]),
+        (SAME_SITE, {}, []),
+        (REMOTE, {"down": [SAME_SITE]}, []),
+        (REMOTE, {"n": "z1=2,z2=2"}, []),
+    ],
 )
 def test_new_hints_from_another_site_go_to_the_live_replicas_of_this_one(sender, options, receivers):
     node = Replica(**options)
@@ -99,7 +104,7 @@ def test_a_fallback_compares_its_hints_until_its_answer_reaches_the_read_limit()
     node = Replica()
     large = version(bytes(node.store.read_bytes_max - len(version(b""))))
     items = [item_of(key, large) for key in range(4)]
-    node.hints.add_sets(FAR, items)
+    node.hints.add_sets(REMOTE, items)
     digests = [digest for digest, *_ in items]
     theirs = array("Q", [*(versions.fingerprint(digest, large) for digest in digests[:2]), 0, 0])
     compared = compare_with_hints(node.store, node.hints, bytearray().join(digests), bytearray(theirs))

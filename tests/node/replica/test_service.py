@@ -1,4 +1,4 @@
-"""Messages of other coordinators to this node's replica."""
+"""Messages from other coordinators to this node's replica."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sadik.kernels import digest, packets
 from tests.node.cluster import Cluster, run
 
 
-def test_a_hint_without_an_owner_does_not_cost_the_others_theirs(monkeypatch) -> None:
+def test_hint_without_an_owner_does_not_fail_the_other_hints(monkeypatch) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert (await cluster.set("n1", b"k", b"v")).ok

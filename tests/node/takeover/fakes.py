@@ -1,4 +1,4 @@
-"""The surroundings of one node's takeover, with peers that a test scripts."""
+"""Fakes for testing one node's takeover service, with scripted peers."""
 
 from __future__ import annotations
 

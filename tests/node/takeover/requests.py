@@ -1,4 +1,4 @@
-"""Writes of every kind, sent to simulated nodes on connections of their own."""
+"""Writes of every kind, each sent to a simulated node on its own connection."""
 
 import asyncio
 from urllib.parse import quote
@@ -26,7 +26,7 @@ async def send(node, request: str, key: str = ""):
 
 
 async def ask(node, request: str) -> bytes:
-    """Send a request like ``nc``, which closes its side at once."""
+    """Send a request and half-close the connection at once, as ``nc`` does."""
     reader, writer = await send(node, request)
     writer.write_eof()
     reply = await reader.read()

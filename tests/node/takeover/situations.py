@@ -14,7 +14,7 @@ LINKING_NS = 1000
 
 
 def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
-    """A healthy node that has run for long, except as given."""
+    """A healthy node that has been running for a long time, except as given."""
     up = [name for name in layout.names if name not in (me, *down)]
     return NodeSituation(
         view=View(1, layout, me, up, nearest),
@@ -38,7 +38,7 @@ def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
 
 
 def view_told_by(peer, without=(), **fields):
-    """The view of a healthy peer that reaches all nodes but some."""
+    """The report of a healthy peer that reaches all nodes except those in ``without``."""
     reached = tuple(name for name in NAMES if name not in (peer, *without))
     fields = {"is_drained": True, "site_epochs": {}, "marks": {}} | fields
     return ReportedView(

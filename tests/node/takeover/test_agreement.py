@@ -1,7 +1,7 @@
-"""A model of one key with the real rules: no two acknowledged updates miss each other.
+"""A model of one key under the real agreement rules: of any two acknowledged updates, one has seen the other.
 
-The value of the key is the set of updates that a replica knows. Links keep their order and take any time.
-In the scope of a site, ``c`` is the witness: it stores updates, but never coordinates, and is not awaited.
+The key's value is the set of updates that a replica knows. Links are FIFO, with arbitrary delays. In a site
+scope, ``c`` is the witness: it stores updates, but never coordinates, and is not awaited.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RULES = ("wait", "drain", "validate", "hold")
 
 
 def view_of(name, layout, members):
-    """Each layout has another order of the primaries."""
+    """Each layout orders the primaries differently."""
     first = layout % len(members)
     return SimpleNamespace(nodes=members[first:] + members[:first], up=(True,) * len(members), name=name)
 
@@ -83,7 +83,9 @@ class Node:
         agreement = self.agreement
         if agreement.holds_updates and "hold" in self.world.rules:
             return False
-        return all(coordinator(one) == self.name for one in (agreement.inputs, *agreement.earlier_inputs))
+        return all(
+            coordinator(inputs) == self.name for inputs in (agreement.inputs, *agreement.earlier_inputs)
+        )
 
     def begin(self):
         if self.may_begin():
@@ -157,10 +159,10 @@ class World:
             elif draw < 0.35 or not busy:
                 node.begin()
             else:
-                (pair,) = rng.choices(busy, [speeds[one] for one in busy])
+                (pair,) = rng.choices(busy, [speeds[candidate] for candidate in busy])
                 method, *arguments = self.links[pair].popleft()
                 method(self.nodes[pair[1]], self.nodes[pair[0]], *arguments)
-        return self.has_one_order()
+        return self.is_totally_ordered()
 
     def deliver(self, *links):
         for sender, receiver in links:
@@ -168,15 +170,17 @@ class World:
                 method, *arguments = link.popleft()
                 method(self.nodes[receiver], self.nodes[sender], *arguments)
 
-    def has_one_order(self):
-        return all(one in other.saw or other in one.saw for one, other in combinations(self.acknowledged, 2))
+    def is_totally_ordered(self):
+        return all(
+            first in second.saw or second in first.saw for first, second in combinations(self.acknowledged, 2)
+        )
 
 
 SCOPES = pytest.mark.parametrize("members", [NAMES, NAMES[:2]], ids=["cluster", "site"])
 
 
 @SCOPES
-def test_no_two_acknowledged_updates_miss_each_other(members):
+def test_acknowledged_updates_are_totally_ordered(members):
     worlds = [World(seed, RULES, members) for seed in range(400)]
     assert [seed for seed, world in enumerate(worlds) if not world.is_right()] == []
     assert sum(len(world.acknowledged) for world in worlds) > 1000
@@ -210,4 +214,4 @@ def test_a_key_has_one_coordinator_after_all_its_primaries_were_demoted(diverge,
     world.deliver("bc", "cb", "ac", "ca")
     a.begin()
     world.deliver("ac", "ca", "bc", "cb", *[*world.links] * 3)
-    assert world.has_one_order() == holds
+    assert world.is_totally_ordered() == holds

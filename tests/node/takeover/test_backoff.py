@@ -1,4 +1,4 @@
-"""The time for which a demoted node stays out."""
+"""How long a demoted node waits before it coordinates again."""
 
 from sadik.node.takeover.backoff import STARTING, DemotionBackoff
 

@@ -1,4 +1,4 @@
-"""The updates of a key keep one order while any links are broken, as long as the nodes stay connected."""
+"""A key's updates stay totally ordered whichever links break, as long as the network stays connected."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_key_has_one_coordinator_while_links_are_broken(size, broken, serving)
 @pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(16))
-def test_no_number_comes_twice_in_a_random_connected_network(seed):
+def test_increments_return_no_duplicates_in_a_random_connected_network(seed):
     async def scenario():
         rng, size = random.Random(seed), 4 + seed % 4
         nodes = await started(size, "abababa" if seed % 3 == 0 else "")
@@ -90,7 +90,7 @@ def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quor
             await nodes.isolate(entry, other)
             await nodes.pass_s(1)
             callers = [nodes.caller(name) for name in (other, entry)]
-            # This node has not heard of the new R, so it forwards a whole command in the same turn.
+            # This node does not know the new R yet, so it forwards a whole command in the same turn.
             nodes.node(other).buckets.get(b"0").properties = BucketProperties()
             replies = await asyncio.gather(*(caller(*words) for caller in callers))
             assert sorted(map(float, replies)) == [2, 3]
@@ -118,7 +118,7 @@ def test_a_command_whose_read_is_refused_says_whether_it_has_written(write, read
             await nodes.caller(entry)("SADIK.BUCKET", "SET", '{"r": 3, "pr": 3}')
             await nodes.caller(entry)(*creation.split())
             await nodes.kill(primaries[2])
-            # This node has not heard of the read quorum, so only the coordinator refuses the read.
+            # This node does not know the read quorum yet, so only the coordinator refuses the read.
             nodes.node(entry).buckets.get(b"0").properties = BucketProperties(slots=True)
             reply = await nodes.caller(entry)(*write.split())
             await nodes.rest()

@@ -1,4 +1,4 @@
-"""Each condition by which one node demotes others, steps aside, returns and waits. Its peers are scripted."""
+"""The conditions under which a node demotes peers or itself, returns, and waits. Its peers are scripted."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def bucket(updates, timestamp=1):
 
 
 class Scripted:
-    """Node ``a``. This one object stands for its batches, links, membership and all other neighbours."""
+    """Node ``a``. This one object fakes its batch coordinator, links, membership and other collaborators."""
 
     def __init__(self, nodes="abc", down="", **buckets):
         self.node, self.nodes, self.down, self.now_ns = "a", nodes, set(down), now_ns
@@ -92,14 +92,14 @@ class Scripted:
         self.unfit = unfit
         self.suspected += suspected
 
-    # The script.
+    # Methods for the test scripts.
 
     @property
     def demoted(self):
         return "".join(filter(self.told.state.is_demoted, self.nodes))
 
     def merge_view(self, peer, epochs=(), *, without=(), layout=None, **fields):
-        """A peer tells a view that agrees with this node's, except as given."""
+        """Receive a peer's report, which agrees with this node's except as given."""
         own = self.told.state
         state = RoutingState(own.epochs | dict(epochs), layout or own.layout, own.buckets)
         reached = tuple(node for node in self.nodes if node not in (peer, *without))
@@ -183,7 +183,7 @@ async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_f
 
 
 @in_virtual_time
-async def test_a_node_that_nobody_reaches_is_demoted_at_once_and_that_is_stored(caplog):
+async def test_node_that_no_peer_reaches_is_demoted_at_once_and_that_is_persisted(caplog):
     caplog.set_level(logging.INFO, "sadik.members")
     node = Scripted(down="b").agree()
     assert decoded(node.stored[EPOCHS], RoutingState).epochs == {"a": 2, "b": 1}
@@ -220,7 +220,7 @@ async def test_a_minority_waits_for_missing_nodes_only_shortly_after_its_first_l
     ],
 )
 @in_virtual_time
-async def test_a_starting_node_returns_once_it_is_in_touch_and_up_to_date_or_needed(view, returns):
+async def test_starting_node_returns_once_it_is_connected_and_either_up_to_date_or_needed(view, returns):
     node = Scripted(down="bc")
     assert node.takeover.reasons() == {"a": STARTING}
     node.down.clear()
@@ -261,7 +261,7 @@ async def test_a_relapse_counts_from_the_latest_return():
 
 @pytest.mark.parametrize("cause", ["stopping", "trouble", "overload"])
 @in_virtual_time
-async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
+async def test_node_drains_its_updates_before_it_demotes_itself(cause):
     node = await healthy()
     update, health = node.begin_update(), node.health
     node.is_overloaded, health.is_stopping = cause == "overload", cause == "stopping"
@@ -287,7 +287,7 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
 
 @pytest.mark.parametrize(("nodes", "demoted"), [("a", ""), ("abc", "a")])
 @in_virtual_time
-async def test_an_idle_node_steps_aside_at_once_unless_it_is_alone(nodes, demoted):
+async def test_idle_node_demotes_itself_at_once_unless_it_is_alone(nodes, demoted):
     node = await healthy(nodes)
     assert bool(node.told.state.epochs) == bool(demoted)
     node.begin_update().tally.waiting, node.health.reason = 0, "full"
@@ -367,23 +367,23 @@ async def test_gained_keys_do_not_wait_for_a_demoted_peer_that_is_silent():
 
 @pytest.mark.parametrize("is_demoted", [False, True])
 @pytest.mark.parametrize(
-    "news", [{}, {"epochs": {"a": 5}}, {"epochs": {"c": 1}}, {"layout": 2}, {"without": "c"}]
+    "change", [{}, {"epochs": {"a": 5}}, {"epochs": {"c": 1}}, {"layout": 2}, {"without": "c"}]
 )
 @in_virtual_time
-async def test_updates_are_validated_after_a_demotion_and_on_any_news_while_demoted(news, is_demoted):
+async def test_updates_are_validated_after_a_demotion_and_on_any_change_while_demoted(change, is_demoted):
     node = await healthy()
     node.merge_view("b", {"a": 2 + is_demoted})
     update, node.peers.deliveries = node.agree().begin_update(), 0
-    node.merge_view("b", **news)
-    must_validate = bool(news and node.takeover.is_demoted_everywhere)
+    node.merge_view("b", **change)
+    must_validate = bool(change and node.takeover.is_demoted_everywhere)
     assert (update.held_runs is not None) == must_validate
-    assert node.peers.deliveries == (must_validate or "layout" in news)
-    node.merge_view("b", **news)
-    assert node.events.count(("catch_up", "b")) == ("layout" in news)
+    assert node.peers.deliveries == (must_validate or "layout" in change)
+    node.merge_view("b", **change)
+    assert node.events.count(("catch_up", "b")) == ("layout" in change)
 
 
 @in_virtual_time
-async def test_replies_that_precede_the_news_of_a_demotion_count():
+async def test_replies_that_precede_the_report_of_a_demotion_count():
     node = await healthy()
     update = node.begin_update()
     node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
@@ -392,7 +392,7 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
 
 
 @in_virtual_time
-async def test_a_peer_that_steps_aside_gives_its_reason_and_is_not_suspected():
+async def test_peer_that_demotes_itself_gives_its_reason_and_is_not_suspected():
     node = await healthy()
     node.waiting = ["b", "c"]
     node.merge_view("stranger", {"c": 1})
@@ -409,7 +409,7 @@ async def test_a_peer_that_steps_aside_gives_its_reason_and_is_not_suspected():
 
 
 @in_virtual_time
-async def test_fences_travel_with_the_views_and_rise_with_new_terms():
+async def test_fences_are_sent_in_reports_and_rise_with_a_new_routing_state():
     node = await healthy()
     node.events.clear()
     node.merge_view("b", fence=3, changes=4)
@@ -435,7 +435,7 @@ async def test_refilling_and_unreached_nodes_count_once_each():
 
 
 @in_virtual_time
-async def test_the_terms_follow_the_buckets_that_have_a_mode():
+async def test_routing_state_follows_the_buckets_that_have_a_routing_mode():
     node = Scripted(kept=bucket("one"))
     digests = [node.told.state.buckets]
     for changed in (
@@ -492,7 +492,7 @@ async def test_a_node_reports_only_its_own_demotion():
 
 
 @in_virtual_time
-async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once():
+async def test_report_that_arrives_while_routes_are_published_is_adopted_at_once():
     node = await healthy("abcde")
 
     def on_routes(routes):
@@ -507,7 +507,7 @@ async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once
 
 @pytest.mark.parametrize("then", ["message", "tick", "demotion"])
 @in_virtual_time
-async def test_a_flood_of_views_is_applied_together_before_it_can_matter(then):
+async def test_flood_of_reports_is_applied_in_one_step_before_it_can_matter(then):
     node = await healthy("abcde")
     for _ in range(100):
         node.merge_view("b")

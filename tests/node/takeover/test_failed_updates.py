@@ -52,7 +52,9 @@ def commands(text: str, key: bytes) -> list[list[bytes | str | int]]:
 
 async def run_all(nodes: Nodes, name: str, keys: list[bytes], column: int) -> list[object]:
     client = nodes.caller(name)
-    requests = [one for case, key in zip(CASES, keys, strict=True) for one in commands(case[column], key)]
+    requests = [
+        request for case, key in zip(CASES, keys, strict=True) for request in commands(case[column], key)
+    ]
     return await done(client, requests)
 
 
@@ -62,14 +64,14 @@ async def fail_updates(nodes: Nodes, name: str, keys: list[bytes]) -> None:
         slow_link(nodes, name, other, DELAY_S)
     for case, key in zip(CASES, keys, strict=True):
         await nodes.caller(name).send(*commands(case[FAILED], key))
-    deaf = [nodes.deafen(other) for other in nodes.lives if other != name]
+    undeafen = [nodes.deafen(other) for other in nodes.lives if other != name]
     await nodes.pass_s(12 * DELAY_S)
     await nodes.kill(name)
-    for listen in deaf:
-        listen()
+    for restore in undeafen:
+        restore()
 
 
-async def check_later_updates_stay(nodes: Nodes, name: str, keys: list[bytes], failed: str) -> None:
+async def check_later_updates_survive(nodes: Nodes, name: str, keys: list[bytes], failed: str) -> None:
     await run_all(nodes, name, keys, LATER)
     expected = await run_all(nodes, name, keys, READ)
     await nodes.rest()
@@ -80,7 +82,7 @@ async def check_later_updates_stay(nodes: Nodes, name: str, keys: list[bytes], f
     ] == []
 
 
-async def prepared(nodes: Nodes, fast: str | None = None, age_s: float = 0.5) -> list[bytes]:
+async def prepare_keys(nodes: Nodes, fast: str | None = None, age_s: float = 0.5) -> list[bytes]:
     """Write the key of each case. One node's clock may be ahead."""
     keys = nodes.keys_of(["n1", "n2"] if len(nodes.names) == 3 else ["n1"], len(CASES))
     if fast:
@@ -96,26 +98,26 @@ async def prepared(nodes: Nodes, fast: str | None = None, age_s: float = 0.5) ->
 @pytest.mark.parametrize(
     ("size", "fast"), [(3, None), (3, "n1"), (3, "n2"), pytest.param(5, "n1", marks=pytest.mark.deep)]
 )
-def test_updates_after_a_takeover_stay(size, fast, age_s):
+def test_updates_after_a_takeover_survive(size, fast, age_s):
     async def scenario():
         async with serving(size, "plain") as nodes:
-            keys = await prepared(nodes, fast, age_s)
+            keys = await prepare_keys(nodes, fast, age_s)
             await fail_updates(nodes, "n1", keys)
-            await check_later_updates_stay(nodes, "n2", keys, "n1")
+            await check_later_updates_survive(nodes, "n2", keys, "n1")
 
     run(scenario())
 
 
 @pytest.mark.parametrize("fast", [None, "n2"])
-def test_updates_of_a_restarted_coordinator_outrank_those_of_its_substitute(fast):
+def test_updates_of_a_restarted_coordinator_outrank_those_of_the_interim_one(fast):
     async def scenario():
         async with serving(3, "plain") as nodes:
-            keys = await prepared(nodes, fast)
+            keys = await prepare_keys(nodes, fast)
             await nodes.kill("n1")
             await fail_updates(nodes, "n2", keys)
             await nodes.restart("n1")
             await nodes.wait_until(lambda: nodes.node("n3").routing.route(b"0", keys[0]) == "n1")
-            await check_later_updates_stay(nodes, "n1", keys, "n2")
+            await check_later_updates_survive(nodes, "n1", keys, "n2")
 
     run(scenario())
 
@@ -184,7 +186,7 @@ def increment_only_at(nodes: Nodes, name: str, *, is_field: bool) -> None:
 
 @pytest.mark.parametrize("gap_s", [0.02, 1], ids=["overlapping", "sequential"])
 @pytest.mark.parametrize(("count", "words"), [(3, ["INCR", b"k"]), (5, ["HINCRBY", b"k", "f", 1])])
-def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, gap_s):
+def test_failed_increment_on_one_replica_causes_no_duplicate_result(count, words, gap_s):
     async def scenario():
         async with serving(count, "plain") as nodes:
             await nodes.wait_until(nodes.are_all_in)
@@ -192,7 +194,7 @@ def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, 
             await nodes.pass_s(0.1)
             first, ahead, behind = nodes.preference(b"k")[:3]
             increment_only_at(nodes, ahead, is_field=count > 3)
-            # The first increment hears from the replica that is ahead, and the second from the other one.
+            # The first increment reads from the replica that is ahead, and the second from the other one.
             slow_link(nodes, first, behind, 0.03)
             slow_link(nodes, first, ahead, 0.02)
             earlier = asyncio.create_task(done(nodes.caller(first), [words]))

@@ -1,4 +1,4 @@
-"""An orderly stop of a coordinator costs the clients of other nodes no error, and no update counts twice."""
+"""A coordinator's graceful shutdown causes no errors for clients of other nodes, and no duplicate updates."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from tests.node.drawing import STEPS, Step, alone, check_each_once
 _ELEMENTS = 3000
 
 
-async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[str]) -> list[Any]:
-    """The replies of two clients at each of some nodes, which work on a key while n1 stops."""
-    drawn: list[Any] = []
+async def replies_during_shutdown(nodes: Nodes, step: Step, key: bytes, names: list[str]) -> list[Any]:
+    """The replies of two clients on each given node, which keep updating a key while n1 shuts down."""
+    replies: list[Any] = []
     is_over = False
 
     async def work(client: Caller) -> None:
         while not is_over:
-            drawn.extend(await step(client, key))
+            replies.extend(await step(client, key))
 
     workers = [asyncio.ensure_future(work(nodes.caller(name))) for name in names * 2]
-    await nodes.wait_until(lambda: len(drawn) > 10)
+    await nodes.wait_until(lambda: len(replies) > 10)
     await nodes.terminate("n1")
-    before = len(drawn)
-    await nodes.wait_until(lambda: len(drawn) > before + 20)
+    before = len(replies)
+    await nodes.wait_until(lambda: len(replies) > before + 20)
     is_over = True
     await asyncio.gather(*workers)
-    return drawn
+    return replies
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("size", "seed"), [(3, 1), (5, 2)])
 @pytest.mark.parametrize("kind", STEPS)
-def test_clients_of_other_nodes_draw_each_number_once(kind: str, size: int, seed: int) -> None:
+def test_clients_of_other_nodes_get_each_number_exactly_once(kind: str, size: int, seed: int) -> None:
     async def scenario() -> None:
         async with serving(size, "plain", seed) as nodes:
             (key,) = nodes.keys_of(["n1"])
             if kind.endswith("pop"):
                 assert await nodes.caller("n2")("RPUSH", key, *range(1, _ELEMENTS + 1)) == _ELEMENTS
             nodes.jitter(seed)
-            check_each_once(await drawn_over_a_stop(nodes, STEPS[kind], key, nodes.names[1:]))
+            check_each_once(await replies_during_shutdown(nodes, STEPS[kind], key, nodes.names[1:]))
 
     run(scenario())
 
@@ -71,13 +71,13 @@ def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None
     run(scenario())
 
 
-def test_write_that_needs_all_replicas_is_done_or_refused() -> None:
+def test_write_that_needs_all_replicas_is_applied_or_refused() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             assert not isinstance(await nodes.caller("n2")("SADIK.BUCKET", "SET", '{"w": 3}'), Error)
             (key,) = nodes.keys_of(["n2"])
             nodes.jitter(1)
-            replies = await drawn_over_a_stop(nodes, alone("SET", "v"), key, ["n2", "n3"])
+            replies = await replies_during_shutdown(nodes, alone("SET", "v"), key, ["n2", "n3"])
             errors = {reply.text for reply in replies if reply != OK}
             assert errors
             assert all("nothing was done" in text for text in errors), errors
@@ -99,7 +99,7 @@ def test_node_is_not_ready_while_it_stops_and_coordinates_again_after_its_restar
     run(scenario())
 
 
-def test_last_coordinator_of_a_key_goes_on_lending() -> None:
+def test_only_replica_of_a_key_still_serves_blocking_pops_while_it_stops() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             client = nodes.caller("n2")
@@ -117,7 +117,7 @@ def test_last_coordinator_of_a_key_goes_on_lending() -> None:
 
 
 @pytest.mark.parametrize("is_hanging", [False, True])
-def test_all_nodes_stop_at_once_within_their_time(is_hanging: bool) -> None:
+def test_all_nodes_stop_concurrently_within_the_timeout(is_hanging: bool) -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             if is_hanging:

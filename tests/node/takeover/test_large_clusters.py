@@ -10,17 +10,17 @@ from sadik.sim.testbed import measure, steady
 pytestmark = pytest.mark.deep
 
 
-def test_the_views_of_a_cluster_grow_no_faster_than_its_links(monkeypatch):
-    counts, on_told = [], Takeover._on_peer_report
+def test_number_of_reports_grows_no_faster_than_the_number_of_links(monkeypatch):
+    counts, on_peer_report = [], Takeover._on_peer_report
 
     def count(self, node, payload):
         counts[-1] += 1
-        on_told(self, node, payload)
+        on_peer_report(self, node, payload)
 
     monkeypatch.setattr(Takeover, "_on_peer_report", count)
     for nodes in (9, 18):
         counts.append(0)
-        # The two sizes form in different ways, so only their runs are compared.
+        # The two clusters form differently, so only the reports after formation are compared.
         formed_disks(steady(nodes=nodes, spares=1, partitions=256))
         counts[-1] = 0
         simulate(nodes, print)

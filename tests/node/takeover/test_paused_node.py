@@ -17,8 +17,8 @@ def _with_http(monkeypatch):
     monkeypatch.setattr(testbed, "SimCluster", partial(testbed.SimCluster, with_http=True))
 
 
-def play(story, size: int = 3) -> None:
-    testbed.measure(story, testbed.steady(nodes=size, partitions=8))
+def run_scenario(scenario, size: int = 3) -> None:
+    testbed.measure(scenario, testbed.steady(nodes=size, partitions=8))
 
 
 @pytest.mark.parametrize("is_consistent", [False, True])
@@ -38,7 +38,7 @@ def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size
         else:
             paused.pause()
         sending = [send(entry, write, f"{{k}}{at}") for at, write in enumerate(writes)]
-        (reader, patient), *leaving = await asyncio.gather(send(entry, "INCR {k}"), *sending)
+        (reader, waiting_writer), *leaving = await asyncio.gather(send(entry, "INCR {k}"), *sending)
         await bed.sleep(0.02)
         bed.slow(paused)
         await bed.sleep(0.3)
@@ -47,7 +47,7 @@ def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size
         await bed.sleep(seconds - 0.32)
         paused.resume()
         reply = await reader.readline()
-        patient.close()
+        waiting_writer.close()
         assert (
             b"may have been applied" in reply
             if (fault, seconds) == ("paused peer", 3)
@@ -57,7 +57,7 @@ def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size
         for at, write in enumerate(writes):
             assert await ask(paused, f"EXISTS {{k}}{at}") == b":0\r\n", write
 
-    play(scenario, size)
+    run_scenario(scenario, size)
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
@@ -78,17 +78,17 @@ def test_an_update_that_a_pause_interrupts_is_not_retried_for_a_client_that_has_
         await bed.sleep(0.5)
         assert await ask(peer, "GET {k}") == b"$3\r\nnew\r\n"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_client_that_closes_its_side_at_once_is_served_although_its_coordinator_pauses():
+def test_half_closed_client_is_served_although_its_coordinator_pauses():
     async def scenario(bed):
         paused, peer = await coordinator_and_peer(bed)
         paused.pause()
         asyncio.get_running_loop().call_later(0.6, paused.resume)
         assert await ask(peer, "INCR {k}\r\nGETSET {k} 5\r\nINCR {k}") == b":1\r\n$1\r\n1\r\n:6\r\n"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_forwarded_transaction_that_stalls_its_coordinator_each_time_runs_once(monkeypatch):
@@ -109,7 +109,7 @@ def test_a_forwarded_transaction_that_stalls_its_coordinator_each_time_runs_once
         assert stalls == [coordinator.name] * 2
         assert await ask(peer, "GET {k}") == b"$1\r\n1\r\n"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_single_node_runs_all_input_after_a_pause():
@@ -119,7 +119,7 @@ def test_a_single_node_runs_all_input_after_a_pause():
         asyncio.get_running_loop().call_later(1, node.resume)
         assert await ask(node, "INCR k") == b":1\r\n"
 
-    play(scenario, 1)
+    run_scenario(scenario, 1)
 
 
 async def slow_cluster(bed):
@@ -146,7 +146,7 @@ def test_a_timeout_on_slow_links_counts_from_the_last_input(first, silence_s, is
         writer.close()
         assert await ask(node, "LLEN {k}list") == b":%d\r\n" % is_served
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_pipeline_longer_than_the_input_buffer_is_served_on_slow_links():
@@ -159,7 +159,7 @@ def test_a_pipeline_longer_than_the_input_buffer_is_served_on_slow_links():
         assert await reader.read() == b"$-1\r\n" + b"+OK\r\n" * 30
         writer.close()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("is_consistent", [False, True])
@@ -177,4 +177,4 @@ def test_a_client_that_sends_until_it_times_out_on_a_paused_coordinator_is_dropp
         await bed.sleep(1)
         assert await ask(peer, "EXISTS {k}") == b":0\r\n"
 
-    play(scenario)
+    run_scenario(scenario)

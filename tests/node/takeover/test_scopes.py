@@ -1,4 +1,4 @@
-"""The scope of a site: the order of sites that decides on its witnesses, and the demotion of its members."""
+"""A site's takeover scope: the site order that selects its witnesses, and the demotion of its members."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def scope_of(me, demoted=(), *, is_starting=False):
 
 
 def step(scope, me, told=(), **facts):
-    """Let all linked peers report, with the fields that ``told`` gives, and return the next choice."""
+    """Let all linked peers report, with the fields in ``reports``, and return the new routing inputs."""
     now = situation(me, **facts)
     for peer in now.up:
         scope.merge_report(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
@@ -43,30 +43,33 @@ def test_only_the_first_member_of_a_site_publishes_its_distances(me):
 
 @pytest.mark.parametrize("newest", ["a1", "a3"])
 def test_a_member_adopts_the_newest_order_of_its_own_site(newest):
-    told = {
+    reports = {
         name: {"site_order": SiteOrder(4, ACB) if name[0] == "a" else SiteOrder(9, tuple("bca"))}
         for name in NAMES
     }
     scope = scope_of("a2")
     assert (
-        step(scope, "a2", told | {newest: {"site_order": SiteOrder(5, ABC)}}, nearest=ACB).site_order == ABC
+        step(scope, "a2", reports | {newest: {"site_order": SiteOrder(5, ABC)}}, nearest=ACB).site_order
+        == ABC
     )
-    assert step(scope, "a2", told, nearest=ACB).site_order == ABC
+    assert step(scope, "a2", reports, nearest=ACB).site_order == ABC
 
 
 @pytest.mark.parametrize("other", NAMES[1:])
 @pytest.mark.parametrize("fault", ["down", "overdue", "demoted"])
 def test_the_order_stays_while_any_member_may_lack_writes(fault, other):
     scope = scope_of("a1", [other] * (fault == "demoted"))
-    told, facts = (
+    reports, conditions = (
         {"a2": {"site_order": SiteOrder(3, ABC)}, "a3": {"site_order": SiteOrder(3, ABC)}},
         {fault: [other]},
     )
-    facts.pop("demoted", None)
-    assert step(scope, "a1", told, nearest=ACB, **facts).site_order == (ABC if other[0] == "a" else ACB)
+    conditions.pop("demoted", None)
+    assert step(scope, "a1", reports, nearest=ACB, **conditions).site_order == (
+        ABC if other[0] == "a" else ACB
+    )
 
 
-def test_a_node_passes_on_the_epochs_of_other_sites_and_hears_of_its_own_demotion():
+def test_node_relays_the_epochs_of_other_sites_and_learns_of_its_own_demotion():
     scope = scope_of("c1")
     step(scope, "c1", {"b1": {"site_epochs": {"b2": 1}}, "a1": {"site_epochs": {"a3": 2}}})
     assert scope.agreement.state.epochs == {"a3": 2, "b2": 1}
@@ -90,7 +93,7 @@ def test_half_of_a_site_can_demote_its_other_members(me, overdue, demoted):
 
 
 @pytest.mark.parametrize(
-    ("demoted", "is_starting", "facts", "is_unfit"),
+    ("demoted", "is_starting", "conditions", "is_unfit"),
     [
         (["a1"], True, {}, True),
         (["a1"], False, {}, False),
@@ -98,29 +101,29 @@ def test_half_of_a_site_can_demote_its_other_members(me, overdue, demoted):
         ([], False, {"is_refilling": True}, True),
     ],
 )
-def test_starting_refilling_and_degraded_nodes_are_unfit(demoted, is_starting, facts, is_unfit):
+def test_starting_refilling_and_degraded_nodes_are_unfit(demoted, is_starting, conditions, is_unfit):
     scope = scope_of("a1", demoted, is_starting=is_starting)
-    told = {"a2": {"is_starting": True}, "b1": {"is_refilling": True}}
-    inputs = step(scope, "a1", told, degraded=frozenset(["c1"]), is_behind=True, **facts)
+    reports = {"a2": {"is_starting": True}, "b1": {"is_refilling": True}}
+    inputs = step(scope, "a1", reports, degraded=frozenset(["c1"]), is_behind=True, **conditions)
     assert inputs.unfit == {"a2", "b1", "c1", *["a1"] * is_unfit}
     assert scope.is_starting == (is_unfit and is_starting)
 
 
 @pytest.mark.parametrize(
-    ("facts", "waits"),
+    ("conditions", "waits"),
     [({"now_ns": LINKING_NS - 1}, True), ({"now_ns": LINKING_NS}, False), ({"is_linking": True}, True)],
 )
-def test_a_starting_node_waits_for_its_links_to_all_sites(facts, waits):
+def test_a_starting_node_waits_for_its_links_to_all_sites(conditions, waits):
     down, alone = NAMES[1:], scope_of("a1", ["a1", "a2", "b1"], is_starting=True)
-    assert step(alone, "a1", down=down, **facts).missing == ({*down} - {"a2"} if waits else set())
+    assert step(alone, "a1", down=down, **conditions).missing == ({*down} - {"a2"} if waits else set())
     assert alone.is_demoted == waits
     linked = scope_of("a1", ["a1"], is_starting=True)
-    step(linked, "a1", **facts)
+    step(linked, "a1", **conditions)
     assert not linked.is_demoted
 
 
 @pytest.mark.parametrize(
-    ("me", "demoted", "facts", "returns"),
+    ("me", "demoted", "conditions", "returns"),
     [
         ("a1", [], {}, False),
         ("a1", ["b1"], {}, False),
@@ -133,11 +136,11 @@ def test_a_starting_node_waits_for_its_links_to_all_sites(facts, waits):
     ],
 )
 def test_a_demoted_node_returns_at_once_if_its_site_needs_it_and_it_reaches_the_members(
-    me, demoted, facts, returns
+    me, demoted, conditions, returns
 ):
     scope = scope_of(me, [me, *demoted])
     for _ in range(2):
-        step(scope, me, **facts)
+        step(scope, me, **conditions)
         assert scope.is_demoted != returns
 
 

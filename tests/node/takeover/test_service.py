@@ -1,4 +1,4 @@
-"""A node falls silent, returns or loses a link, and the clients of the others hardly notice."""
+"""A node stops responding, returns or loses a link, with little effect on the clients of other nodes."""
 
 from __future__ import annotations
 
@@ -18,34 +18,34 @@ pytestmark = pytest.mark.usefixtures("spread_owners")
 UPDATES = [kind for kind in STEPS if not kind.endswith("pop")]
 
 
-async def drawn_during(
+async def replies_during(
     nodes: Nodes, kind: str, key: bytes, names: list[str], event: Callable[[], Awaitable[Any]]
 ):
-    """The replies of a client at each of some nodes, which updates a key all the time."""
-    drawn: list[Any] = []
+    """The replies of one client on each given node, which keeps updating a key during ``event``."""
+    replies: list[Any] = []
     is_over = False
 
     async def work(name: str) -> None:
         client = nodes.caller(name)
         while not is_over:
-            drawn.extend(await STEPS[kind](client, key))
+            replies.extend(await STEPS[kind](client, key))
             await asyncio.sleep(0.005)
 
     workers = [asyncio.ensure_future(work(name)) for name in names]
-    await nodes.wait_until(lambda: len(drawn) > 5)
+    await nodes.wait_until(lambda: len(replies) > 5)
     await event()
-    before = len(drawn)
-    await nodes.wait_until(lambda: len(drawn) > before + 10)
+    before = len(replies)
+    await nodes.wait_until(lambda: len(replies) > before + 10)
     is_over = True
     await asyncio.gather(*workers)
-    return drawn
+    return replies
 
 
-def check_none_twice(drawn: list[Any], unknown_max: int) -> None:
-    errors = [one.text for one in drawn if isinstance(one, Error)]
+def check_no_duplicates(replies: list[Any], unknown_max: int) -> None:
+    errors = [reply.text for reply in replies if isinstance(reply, Error)]
     assert len(errors) <= unknown_max
     assert all("may have been applied" in text for text in errors), errors
-    numbers = [one for one in drawn if not isinstance(one, Error)]
+    numbers = [reply for reply in replies if not isinstance(reply, Error)]
     assert len(set(numbers)) == len(numbers)
 
 
@@ -64,8 +64,8 @@ def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, si
             assert await client("INCR", second) == 2
             assert nodes.loop.time() - begun < (0.12 if bucket == "plain" else 0.15)
             assert nodes.node("n2").about.status()["passed_over"] == {"n1": "it is not responding"}
-            shown = nodes.node("n2").administration.members()["members"]
-            assert [one.get("passed_over") for one in shown[:2]] == ["it is not responding", None]
+            members = nodes.node("n2").administration.members()["members"]
+            assert [member.get("passed_over") for member in members[:2]] == ["it is not responding", None]
             assert "may have been applied" in (await unlucky.take())[0].text
 
     run(scenario())
@@ -88,7 +88,7 @@ def test_a_request_that_was_held_back_goes_to_its_coordinator_if_that_answers_in
 
 
 @pytest.mark.parametrize("kind", UPDATES)
-def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind):
+def test_no_duplicates_or_errors_when_the_coordinator_returns(kind):
     async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
@@ -100,14 +100,14 @@ def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind)
                 nodes.server("n1")
                 await nodes.wait_until(nodes.are_all_in)
 
-            check_each_once(await drawn_during(nodes, kind, key, ["n2", "n3"] * 2, restart))
+            check_each_once(await replies_during(nodes, kind, key, ["n2", "n3"] * 2, restart))
             assert nodes.node("n2").routing.route(b"0", key) == "n1"
 
     run(scenario())
 
 
 @pytest.mark.parametrize("updates", ["one", "spread"])
-def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordinators(updates):
+def test_no_duplicates_or_errors_when_a_bucket_changes_its_coordinators(updates):
     async def scenario():
         async with serving(3, "plain") as nodes:
             operator, route = nodes.caller("n3"), nodes.node("n3").routing.route
@@ -123,14 +123,14 @@ def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordina
             nodes.delay = lambda: 0.01
 
             change = partial(set_updates, updates)
-            check_each_once(await drawn_during(nodes, "script", key, nodes.names * 2, change))
+            check_each_once(await replies_during(nodes, "script", key, nodes.names * 2, change))
             assert route(b"0", key) != before
 
     run(scenario())
 
 
 @pytest.mark.parametrize("kind", ["incr", "script"])
-def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
+def test_no_duplicates_or_errors_while_the_layout_changes(kind):
     async def scenario():
         async with serving(4, "plain") as nodes:
             (key,) = nodes.keys_of(["n4"])
@@ -142,7 +142,7 @@ def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
                 await administration.commit(plan["version"], force=False)
                 await nodes.wait_until(lambda: "n4" not in nodes.node("n1").members.view.nodes)
 
-            check_each_once(await drawn_during(nodes, kind, key, nodes.names, leave))
+            check_each_once(await replies_during(nodes, kind, key, nodes.names, leave))
 
     run(scenario())
 
@@ -150,7 +150,7 @@ def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", ["incr", "script"])
 @pytest.mark.parametrize(("size", "cut"), [(3, ["n2"]), (3, ["n2", "n3"]), (5, ["n2", "n3", "n4", "n5"])])
-def test_no_number_comes_twice_while_links_of_the_coordinator_stall(size, cut, kind, seed):
+def test_no_duplicates_while_links_of_the_coordinator_stall(size, cut, kind, seed):
     async def scenario():
         async with serving(size, "plain", seed) as nodes:
             (key,) = nodes.keys_of(["n1"])
@@ -162,12 +162,12 @@ def test_no_number_comes_twice_while_links_of_the_coordinator_stall(size, cut, k
                 nodes.network.heal()
                 await nodes.wait_until(nodes.are_all_in)
 
-            check_none_twice(await drawn_during(nodes, kind, key, nodes.names, stall), unknown_max=size)
+            check_no_duplicates(await replies_during(nodes, kind, key, nodes.names, stall), unknown_max=size)
 
     run(scenario())
 
 
-def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
+def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_demoted():
     async def scenario():
         async with serving(3, "plain") as nodes:
             keys = [nodes.keys_of([name])[0] for name in nodes.names]
@@ -184,7 +184,7 @@ def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
     run(scenario())
 
 
-def test_a_node_that_is_cut_off_passes_over_nobody():
+def test_isolated_node_demotes_no_peer():
     async def scenario():
         async with serving(3, "plain") as nodes:
             nodes.cut("n1")
@@ -197,7 +197,7 @@ def test_a_node_that_is_cut_off_passes_over_nobody():
 
 
 @pytest.mark.parametrize("is_used", [False, True])
-def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(is_used):
+def test_update_in_flight_at_a_takeover_is_unknown_only_if_its_key_was_used(is_used):
     async def scenario():
         async with serving(3, "plain") as nodes:
             key, other = nodes.keys_of(["n1"], 2)
@@ -215,23 +215,23 @@ def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(i
     run(scenario())
 
 
-def test_the_while_that_a_node_stays_out_doubles_with_each_relapse():
+def test_demotion_period_doubles_with_each_relapse():
     async def scenario():
         async with serving(3, "plain") as nodes:
-            whiles = []
+            periods_s = []
             for _ in range(3):
                 nodes.cut("n1")
                 await nodes.wait_until(lambda: nodes.is_demoted("n1"))
                 nodes.network.heal()
                 begun = nodes.loop.time()
                 await nodes.wait_until(lambda: not nodes.is_demoted("n1"))
-                whiles.append(round(nodes.loop.time() - begun))
-            assert whiles == [1, 2, 4]
+                periods_s.append(round(nodes.loop.time() - begun))
+            assert periods_s == [1, 2, 4]
 
     run(scenario())
 
 
-def test_a_restarted_node_knows_who_was_passed_over():
+def test_restarted_node_remembers_which_nodes_were_demoted():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.kill("n1")
@@ -244,7 +244,7 @@ def test_a_restarted_node_knows_who_was_passed_over():
 
 
 @pytest.mark.parametrize("round_trip_s", [0.2, 1.5])
-def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
+def test_slow_link_causes_no_suspicion_once_it_is_measured(round_trip_s):
     async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
@@ -260,8 +260,8 @@ def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
     run(scenario())
 
 
-@pytest.mark.parametrize("is_split", [False, True])
-def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_split):
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_partitioned):
     async def scenario():
         async with serving(5, "plain") as nodes:
             first, second, third, fallback, last = nodes.preference(b"k")
@@ -274,11 +274,11 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
             await client.send(["INCR", "k"])
             assert await client.drain(0.2) == []
             assert await nodes.caller(second)("INCR", "k") == 2
-            if not is_split:
+            if not is_partitioned:
                 nodes.network.heal()
             (reply,) = await client.take()
-            # A side of a split goes on by itself.
-            assert isinstance(reply, int) if is_split else reply == 3
+            # Each side of a network partition keeps serving on its own.
+            assert isinstance(reply, int) if is_partitioned else reply == 3
 
     run(scenario())
 
@@ -286,16 +286,16 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
 @pytest.mark.parametrize(
     ("update", "expected"), [(("SET", "mine", "NX"), None), (("GETSET", "mine"), "theirs")]
 )
-@pytest.mark.parametrize("place", [3, 6])
-def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place, update, expected):
+@pytest.mark.parametrize("position", [3, 6])
+def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(position, update, expected):
     """The fallback relays the update through a peer that has a link to the coordinator."""
 
     async def scenario():
         async with serving(7, "plain") as nodes:
             order, words = nodes.preference(b"lock"), (update[0], "lock", *update[1:])
-            primaries, client = order[:3], nodes.caller(order[place])
+            primaries, client = order[:3], nodes.caller(order[position])
             assert await nodes.caller(primaries[0])("SET", "lock", "theirs", "NX") is not None
-            await nodes.isolate(order[place], *primaries)
+            await nodes.isolate(order[position], *primaries)
             await nodes.pass_s(1)
             assert await client(*words) == expected
             assert await nodes.caller(order[4])("SET", "lock", "third", "NX") is None

@@ -129,7 +129,7 @@ def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
 
 
 @pytest.mark.parametrize("change", ["none", "two sites", "old peer", "one site"])
-def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(change):
+def test_marks_end_with_their_node_or_bucket_and_are_unused_with_an_old_peer(change):
     node = Node("b1")
     for name in (b"removed", b"majority", b"at a", b"at c"):
         node.site_failover.mark(name, ["b2", "left"])
@@ -151,7 +151,7 @@ def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_t
 
 
 @pytest.mark.parametrize(
-    ("facts", "yields"),
+    ("conditions", "yields"),
     [
         ({}, [b"at a"]),
         ({"topology": broken("a2", "c1")}, []),
@@ -160,18 +160,18 @@ def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_t
         ({"topology": broken("a2", "c1"), "was_paused": True}, [b"at a", b"anywhere"]),
     ],
 )
-def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_with_all_links(facts, yields):
+def test_stale_node_that_may_have_served_yields_only_home_buckets_and_with_all_links(conditions, yields):
     node, bypassed = Node("a1"), {b"at a": set(), b"anywhere": {"a2"}}
     node.merge_view("b1", {b"at a": ("a1",)})
     node.merge_view("a3", {b"anywhere": ("a1", "a2")})
-    for lags in (node.step(**facts), node.step(broken("a2", "c1"))):
+    for lags in (node.step(**conditions), node.step(broken("a2", "c1"))):
         expected = {name: nodes | {"a1"} if name in yields else nodes for name, nodes in bypassed.items()}
         assert {name: lag.bypassed for name, lag in lags.items()} == node.site_failover.bypassed == expected
     node.told.clear()
     assert node.step() == node.site_failover.bypassed == {}
 
 
-def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken():
+def test_fallback_bypasses_the_nodes_that_it_has_marked_while_links_are_broken():
     node = Node("b1")
     node.site_failover.mark(b"at a", ["a1"])
     node.merge_view("c1", {b"at a": ("a2",)})
@@ -180,7 +180,7 @@ def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken
 
 
 @pytest.mark.parametrize(
-    ("facts", "lagging"),
+    ("conditions", "lagging"),
     [
         ({}, {b"at c"}),
         ({"topology": Topology(indirect=frozenset(["a2"]))}, {b"at a", b"at c"}),
@@ -188,10 +188,10 @@ def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken
         ({"is_starting": True}, {b"at a", b"at c"}),
     ],
 )
-def test_a_bucket_lags_only_while_one_of_its_stale_nodes_may_be_running(facts, lagging):
+def test_a_bucket_lags_only_while_one_of_its_stale_nodes_may_be_running(conditions, lagging):
     node = Node("b1")
     node.merge_view("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
-    assert node.step(down=SITE_A, **facts).keys() == lagging
+    assert node.step(down=SITE_A, **conditions).keys() == lagging
 
 
 @pytest.mark.parametrize("rival", ["a1", "a2"])

@@ -1,4 +1,4 @@
-"""What a node holds, as exchanges see it: pages without a gap, and trees that the keys put right."""
+"""Anti-entropy's view of the local replica: pages without gaps, and trees corrected from the keys."""
 
 from __future__ import annotations
 
@@ -12,42 +12,42 @@ from sadik.node.repair.anti_entropy.messages import Keys, decode_exchange_reques
 from tests.node.exchange_sides import Side, Talk, address, packed_uint32
 
 
-def test_wrong_trees_are_put_right_by_a_look_at_the_keys() -> None:
-    """Whatever has made them wrong: nothing moves, and it costs once."""
+def test_wrong_trees_are_corrected_when_their_keys_are_listed() -> None:
+    """Whatever the cause, no data is transferred, and only one exchange has to compare the keys."""
     left, right = Side(1), Side(2)
     for side in (left, right):
         side.fill(range(300))
-    right_roots = left.roots()
+    correct_roots = left.roots()
     for key in range(0, 300, 3):
         right.trees.update(3, 1, address(key), array("Q", [77]), array("Q", [0]))
     progress = Talk(left, right).run()
     assert (progress.keys_repaired, progress.keys_compared > 0) == (0, True)
     assert right.trees.statistics().corrected > 0
-    assert left.roots() == right.roots() == right_roots
+    assert left.roots() == right.roots() == correct_roots
     assert Talk(left, right).run().keys_compared == 0
 
 
-def test_no_more_great_values_are_read_than_a_packet_takes() -> None:
+def test_no_more_large_values_are_read_than_fit_in_a_packet() -> None:
     first, second = Side(1), Side(2)
     payload = b"v" * (messages.PAGE_BYTES_MAX // 4)
     first.fill(range(20), payload)
     read_key, read, sums = first.local_replica.read_key, [0], []
     first.local_replica.read_key = lambda key: (read.append(len((held := read_key(key)).full)), held)[1]  # type: ignore
-    talk = Talk(first, second)
+    exchange = Talk(first, second)
 
     def count(reply: bytes) -> bytes:
         sums.append(sum(read))
         read.clear()
         return reply
 
-    talk.distort = count
-    talk.run()
+    exchange.distort = count
+    exchange.run()
     assert second.contents() == first.contents()
-    # What is compared, and what was compared before and is pushed.
+    # The values being compared, plus the previously compared ones that are being pushed.
     assert max(sums) <= 2.5 * messages.PAGE_BYTES_MAX
 
 
-def test_listing_has_a_limit_and_goes_on_behind_it() -> None:
+def test_listing_is_paginated() -> None:
     side = Side(1, partition_bits=0)
     side.fill(range(2000))
     after, seen = b"", []

@@ -1,4 +1,4 @@
-"""Messages of an exchange: their bytes never change, and what is none is refused."""
+"""The wire format of anti-entropy messages never changes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from sadik.node.repair.anti_entropy.messages import Begin, Keys, Nodes, Roots, S
 
 
 def test_messages_are_pinned() -> None:
-    """Nodes of different versions say them to each other."""
+    """Nodes of different versions exchange them."""
     assert encode(Begin(7, b"f")).hex() == "930107c40166"
     assert encode(Roots(7, 3, b"p", b"r")).hex() == "95020703c40170c40172"
     assert encode(Nodes(3, 1, b"n")).hex() == "94030301c4016e"

@@ -1,4 +1,4 @@
-"""The asked side of an exchange trusts no question: each is bounded, and so is its answer."""
+"""The responder of an exchange validates each request, and bounds both the request and its reply."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.node.exchange_sides import Side, Talk, mutations, packed_uint32, vari
 
 
 def test_different_layouts_or_buckets_are_not_compared() -> None:
-    """They settle by gossip in a moment; until then partitions or Ns would be others."""
+    """Gossip reconciles them soon. Until then the nodes could disagree on partitions or Ns."""
     for change in ("layout", "facts"):
         left, right = Side(1), Side(2)
         left.fill(range(10))
@@ -29,19 +29,19 @@ def test_different_layouts_or_buckets_are_not_compared() -> None:
 
 @settings(max_examples=150)
 @given(st.data())
-def test_garbage_in_a_question_is_a_protocol_error_and_nothing_else(data: st.DataObject) -> None:
+def test_garbage_in_a_request_raises_only_protocol_errors(data: st.DataObject) -> None:
     left, right = varied()
-    talk = Talk(left, right)
-    talk.run()
+    exchange = Talk(left, right)
+    exchange.run()
     left, right = varied()
-    question = data.draw(st.sampled_from(talk.questions))
+    request = data.draw(st.sampled_from(exchange.questions))
     with contextlib.suppress(ProtocolError):
-        right.answers.answer(decode_exchange_request(mutations(question, data)))
+        right.answers.answer(decode_exchange_request(mutations(request, data)))
     assert right.get(3) is None
 
 
 @pytest.mark.parametrize(
-    "question",
+    "message",
     [
         Roots(7, 0, messages.pack([0], 2), bytes(16)),
         Roots(7, 17, messages.pack([0], 2), bytes(16)),
@@ -64,13 +64,13 @@ def test_garbage_in_a_question_is_a_protocol_error_and_nothing_else(data: st.Dat
         messages.Same(7, bytes(17), bytes(8)),
     ],
 )
-def test_question_beyond_what_there_is_is_refused(question: messages.ExchangeRequest) -> None:
+def test_out_of_range_or_malformed_request_is_refused(message: messages.ExchangeRequest) -> None:
     with pytest.raises(ProtocolError):
-        Side(1).answers.answer(decode_exchange_request(encode(question)))
+        Side(1).answers.answer(decode_exchange_request(encode(message)))
 
 
 @pytest.mark.parametrize(
-    ("question", "more"),
+    ("make_request", "limit"),
     [
         (
             lambda count: Roots(7, 3, messages.pack(range(count), 2), bytes(16 * count)),
@@ -82,8 +82,8 @@ def test_question_beyond_what_there_is_is_refused(question: messages.ExchangeReq
     ],
     ids=["roots", "nodes", "keys", "sets"],
 )
-def test_question_has_a_limit(question: Callable[[int], messages.ExchangeRequest], more: int) -> None:
+def test_request_size_is_limited(make_request: Callable[[int], messages.ExchangeRequest], limit: int) -> None:
     side = Side(1, partition_bits=10)
-    assert side.answers.answer(decode_exchange_request(encode(question(more))))
+    assert side.answers.answer(decode_exchange_request(encode(make_request(limit))))
     with pytest.raises(ProtocolError):
-        side.answers.answer(decode_exchange_request(encode(question(more + 1))))
+        side.answers.answer(decode_exchange_request(encode(make_request(limit + 1))))

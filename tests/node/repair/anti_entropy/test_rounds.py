@@ -1,4 +1,4 @@
-"""Exchanges of whole nodes: who asks whom, on the timer and on request, and what is told of it."""
+"""Anti-entropy rounds: which node initiates each exchange, on the timer or on request, and the statistics."""
 
 from __future__ import annotations
 
@@ -19,9 +19,8 @@ from tests.node.exchange_sides import (
 
 
 def test_rounds_make_all_replicas_equal() -> None:
-    """A coordinator that died between two sends, a lost tail, a wiped node: one round of each node later it
-    is as if nothing had been.
-    """
+    """One round on each node repairs a coordinator crash between two sends, a lost log tail or a wiped
+    node."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
@@ -42,17 +41,17 @@ def test_rounds_make_all_replicas_equal() -> None:
     run(scenario, interval_ms=1)
 
 
-def test_pair_compares_once_in_a_round_by_the_smaller_id() -> None:
+def test_smaller_node_id_initiates_the_exchange_of_each_pair() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         await cluster.until(lambda: len(cluster.calls) > 20)
-        assert all(asker < asked for asker, asked in cluster.calls)
+        assert all(initiator < responder for initiator, responder in cluster.calls)
         assert len(set(cluster.calls)) == 3
 
     run(scenario, interval_ms=1)
 
 
-def test_node_that_is_caught_up_by_hints_is_left_alone_by_the_timer() -> None:
-    """Its hints bring the same sets; an operator's repair does not wait for them."""
+def test_periodic_rounds_skip_a_node_with_pending_hints() -> None:
+    """Its hints deliver the same version sets. An operator's repair does not wait for them."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
@@ -68,10 +67,9 @@ def test_node_that_is_caught_up_by_hints_is_left_alone_by_the_timer() -> None:
     run(scenario, interval_ms=1)
 
 
-def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> None:
-    """Nobody knows which of them has missed something: also those whose part it is to ask are compared with,
-    and one that is down, or is still being sent hints, is waited for.
-    """
+def test_after_lost_hints_rounds_include_every_node_until_one_completes() -> None:
+    """Any node may have missed writes, so the round includes peers that normally initiate the exchange. It is
+    repeated while a peer is down or still has hints pending."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
@@ -82,7 +80,7 @@ def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> Non
             await cluster.until(lambda: last.statistics().rounds >= done)
 
         await pass_rounds(2)
-        assert third not in {asker for asker, _ in cluster.calls}
+        assert third not in {initiator for initiator, _ in cluster.calls}
         cluster.show(cluster.layout, [second, third])
         cluster.hints.losses = 1
         await pass_rounds(2)
@@ -97,12 +95,12 @@ def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> Non
         assert (third, first) in cluster.calls
         cluster.calls.clear()
         await pass_rounds(2)
-        assert third not in {asker for asker, _ in cluster.calls}
+        assert third not in {initiator for initiator, _ in cluster.calls}
 
     run(scenario, interval_ms=1)
 
 
-def test_without_an_interval_nothing_happens_by_itself() -> None:
+def test_without_an_interval_no_round_starts_automatically() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         for _ in range(50):
             await asyncio.sleep(0)
@@ -111,22 +109,22 @@ def test_without_an_interval_nothing_happens_by_itself() -> None:
     run(scenario)
 
 
-def test_repair_compares_with_everybody_and_shows_what_it_did() -> None:
-    """Also with those of smaller ids, from the node that an operator asked."""
+def test_repair_compares_with_all_peers_and_reports_statistics() -> None:
+    """The node that the operator asked also initiates exchanges with peers of smaller ids."""
 
     async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         cluster.sides[first].fill(range(60))
         await cluster.repair(third)
-        assert {asked for _, asked in cluster.calls} == {first, second}
+        assert {responder for _, responder in cluster.calls} == {first, second}
         assert cluster.sides[third].contents() == cluster.sides[first].contents()
-        told = cluster.services[third].statistics()
-        done = told.round
-        # Twice: second has nothing, and by then third has what it pulled from first.
-        assert (done.keys_repaired, done.keys_compared) == (120, 120)
-        assert (done.partitions_done, done.partitions_total) == (16, 16)
-        assert (told.running, told.errors, done.unbuilt) == (False, (), 0)
-        assert done.bytes_sent + done.bytes_received > 120 * 30
+        statistics = cluster.services[third].statistics()
+        last_round = statistics.round
+        # 60 keys twice: third pulls them from first, and then pushes them to second, which has nothing.
+        assert (last_round.keys_repaired, last_round.keys_compared) == (120, 120)
+        assert (last_round.partitions_done, last_round.partitions_total) == (16, 16)
+        assert (statistics.running, statistics.errors, last_round.unbuilt) == (False, (), 0)
+        assert last_round.bytes_sent + last_round.bytes_received > 120 * 30
         await cluster.repair(third)
         assert cluster.services[third].statistics().round.keys_compared == 0
         assert cluster.services[third].statistics().total.keys_repaired == 120
@@ -144,10 +142,9 @@ def test_repair_of_one_partition_leaves_the_others() -> None:
     run(scenario)
 
 
-def test_exchange_that_breaks_off_is_told_and_the_next_one_goes_on() -> None:
-    """A node down, a link lost, an engine full, or a peer that talks nonsense: the others are still
-    compared.
-    """
+def test_failed_exchange_is_reported_and_the_round_continues() -> None:
+    """A node is down, a link is lost, an engine is full, or a peer sends garbage. The other peers are still
+    compared."""
     faults: list[SadikError] = [Unavailable("link lost"), StorageFull("no room"), ProtocolError("nonsense")]
 
     async def scenario(cluster: ExchangeCluster) -> None:
@@ -194,7 +191,7 @@ def test_bug_in_an_exchange_does_not_end_the_timer() -> None:
     run(scenario, interval_ms=1)
 
 
-def test_errors_kept_are_bounded() -> None:
+def test_retained_errors_are_bounded() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.show(cluster.layout, [first])
@@ -204,7 +201,7 @@ def test_errors_kept_are_bounded() -> None:
     run(scenario, count=12)
 
 
-def test_layout_that_changes_ends_exchanges_on_the_old_one() -> None:
+def test_layout_change_ends_exchanges_on_the_old_layout() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.sides[first].fill(range(30))
@@ -224,7 +221,7 @@ def test_layout_that_changes_ends_exchanges_on_the_old_one() -> None:
     run(scenario)
 
 
-def test_node_outside_the_layout_compares_with_nobody() -> None:
+def test_node_outside_the_layout_starts_no_exchange() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         others = layout_of(nodes_of(4)[1:], partitions=8)
@@ -235,7 +232,7 @@ def test_node_outside_the_layout_compares_with_nobody() -> None:
     run(scenario)
 
 
-def test_stop_in_the_middle_is_prompt() -> None:
+def test_stop_during_an_exchange_is_prompt() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.sides[first].fill(range(3000))
@@ -252,7 +249,7 @@ def test_stop_in_the_middle_is_prompt() -> None:
 
 
 def test_shared_partitions_are_those_where_both_are_primaries() -> None:
-    """For n=1 nobody shares, for n >= nodes everything."""
+    """With n=1 no partition is shared, and with n >= nodes all are."""
     layout = layout_of(nodes_of(5), partitions=64)
     first, second = layout.names[:2]
     view = View(1, layout, first, layout.names)

@@ -1,5 +1,7 @@
-"""Delivery of hints: at once when the owner is back, to nobody else while it is in the layout, until it has
-them."""
+"""Hinted handoff starts as soon as the owner is back, and is retried until the owner has the hints.
+
+While the owner is in the layout, no other node gets them.
+"""
 
 from __future__ import annotations
 
@@ -43,21 +45,21 @@ A, D = NodeId("a"), NodeId("d")
 REFUSED = 5
 
 
-class Sight(NamedTuple):
-    """What a view says: who is in the layout, and which of them are up."""
+class FakeView(NamedTuple):
+    """The nodes of the layout, and which of them are up."""
 
     nodes: tuple[NodeId, ...]
     up: tuple[bool, ...]
     sites: tuple[int, ...]
 
 
-def sight(*up: NodeId, down: Sequence[NodeId] = ()) -> Sight:
+def view_with(*up: NodeId, down: Sequence[NodeId] = ()) -> FakeView:
     nodes = (*up, *down)
-    return Sight(nodes, (True,) * len(up) + (False,) * len(down), (0,) * len(nodes))
+    return FakeView(nodes, (True,) * len(up) + (False,) * len(down), (0,) * len(nodes))
 
 
-class Loop:
-    """The event loop's own time, for pauses; the wall stands."""
+class LoopClock:
+    """Monotonic time comes from the event loop, for backoff. The wall clock is frozen."""
 
     def wall_ms(self) -> int:
         return HandClock().wall_ms()
@@ -67,13 +69,13 @@ class Loop:
 
 
 class Cluster:
-    """Other nodes as the delivery sees them.
+    """Hinted handoff with fake peers.
 
     Attributes:
-        taken: What each has merged, by name.
-        refuse: Nodes and names they refuse.
+        taken: The version sets that each node has merged, by name.
+        refuse: Pairs of a node and a name that it refuses.
         gate: Pushes wait for it.
-        in_flight, most, bytes_most: Pushes without an answer, and the most and biggest there were.
+        in_flight, most, bytes_most: Unanswered pushes, their peak number, and the largest push.
     """
 
     def __init__(self, engine: Engine | None = None) -> None:
@@ -94,19 +96,19 @@ class Cluster:
             push=self.push,
             local_sets=self.local_sets,
             primaries_of=lambda digest, name: self.primaries,
-            clock=Loop(),
-            throttle=Throttle(ThrottleController(Loop(), lambda: 0)),
+            clock=LoopClock(),
+            throttle=Throttle(ThrottleController(LoopClock(), lambda: 0)),
         )
 
     def local_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
         found: list[bytes | None] = []
         size = 0
         for digest in digests:
-            one = self.local.get(digest, b"")
-            size += len(one or b"")
+            encoded = self.local.get(digest, b"")
+            size += len(encoded or b"")
             if found and size > bytes_max:
                 break
-            found.append(one)
+            found.append(encoded)
         return found
 
     async def push(self, node: NodeId, items: Sequence[Item]) -> bytes:
@@ -123,16 +125,16 @@ class Cluster:
         finally:
             self.in_flight -= 1
         status = bytearray()
-        for _, name, one in items:
+        for _, name, encoded in items:
             if (node, name) in self.refuse:
                 status.append(REFUSED)
             else:
-                self.taken.setdefault(node, {})[name] = one
+                self.taken.setdefault(node, {})[name] = encoded
                 status.append(0)
         return bytes(status)
 
     def keep(self, *numbers: int) -> None:
-        """The own node stores these."""
+        """Store these records in the local replica."""
         for number in numbers:
             self.local[key_of(number)] = set_of(number)
 
@@ -147,7 +149,7 @@ async def running(cluster: Cluster) -> AsyncIterator[Cluster]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Look until it holds."""
+    """Poll until the condition holds."""
     async with asyncio.timeout(20):
         while True:
             if condition():
@@ -158,53 +160,53 @@ async def until(condition: Callable[[], bool]) -> None:
 # What is sent
 
 
-def test_a_key_is_delivered_as_the_set_of_now():
-    """Whatever the owner missed is in it, and whatever came after the hint too."""
+def test_key_only_hint_delivers_the_current_version_set():
+    """It contains what the owner missed, and all writes since the hint."""
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1])
     later = versions.merge(set_of(1), set_of(1, actor=2, timestamp=2))
     assert sets_to_send(take_all(store, B), lambda digests, bytes_max: [later], 1 << 20) == [later]
 
 
-def test_a_hint_that_is_both_is_sent_as_the_merge():
-    """What is kept apart from the own data and what is in it belong to the owner alike."""
+def test_hint_with_a_key_and_a_value_is_sent_as_their_merge():
+    """The owner needs both the version set in the hint and the one in the local replica."""
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1])
     store.add_sets(B, [item_of(1)])
-    mine = set_of(1, actor=2, timestamp=2)
-    sets = sets_to_send(take_all(store, B), lambda digests, bytes_max: [mine], 1 << 20)
-    assert sets == [versions.merge(set_of(1), mine)]
+    local = set_of(1, actor=2, timestamp=2)
+    sets = sets_to_send(take_all(store, B), lambda digests, bytes_max: [local], 1 << 20)
+    assert sets == [versions.merge(set_of(1), local)]
 
 
-def test_an_unreadable_own_set_is_not_an_absent_one():
-    """Nothing left to send settles a hint; a disk error does not."""
+def test_unreadable_local_record_is_not_treated_as_absent():
+    """An absent record completes its hint, but a disk error does not."""
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1, 2])
     hints = take_all(store, B)
     assert sets_to_send(hints, lambda digests, bytes_max: [b"", None], 1 << 20) == [b"", None]
 
 
-def test_what_cannot_be_merged_stays():
-    """A set that is none, in the own data: a read of it would be refused, and so is its delivery."""
+def test_hint_that_cannot_be_merged_is_kept():
+    """The local version set is malformed. A read of it would be refused, and so is its delivery."""
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1])
     store.add_sets(B, [item_of(1)])
     assert sets_to_send(take_all(store, B), lambda digests, bytes_max: [b"rubbish"], 1 << 20) == [None]
 
 
-def test_a_parcel_is_bounded_in_bytes():
+def test_packet_is_bounded_in_bytes():
     """256 keys of a megabyte each must not be read, held and sent at once."""
     cluster = Cluster()
     cluster.keep(*range(10))
     add_keys(cluster.store, B, range(10))
     cluster.store.add_sets(B, [item_of(number) for number in range(10, 20)])
-    left = take_all(cluster.store, B)
+    remaining = take_all(cluster.store, B)
     size, sent = len(set_of(1)), []
-    while left:
-        sets = sets_to_send(left, cluster.local_sets, 3 * size)
+    while remaining:
+        sets = sets_to_send(remaining, cluster.local_sets, 3 * size)
         assert 1 <= len(sets) <= 4
         sent += sets
-        left = left[len(sets) :]
+        remaining = remaining[len(sets) :]
     assert sorted(sent) == sorted(map(set_of, range(20)))
 
 
@@ -212,17 +214,17 @@ def test_a_parcel_is_bounded_in_bytes():
 
 
 def test_z10_delivery_begins_at_once_when_the_owner_is_back():
-    """Riak's hand-off waited a quarter of an hour behind another timer."""
+    """Riak's handoff waited a quarter of an hour behind another timer."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.keep(*range(600))
-            cluster.replay.on_view(sight(A, C, down=[B]))
+            cluster.replay.on_view(view_with(A, C, down=[B]))
             add_keys(cluster.store, B, range(600))
             await asyncio.sleep(0)
             assert cluster.pushes == 0
             began = asyncio.get_running_loop().time()
-            cluster.replay.on_view(sight(A, B, C))
+            cluster.replay.on_view(view_with(A, B, C))
             await until(lambda: cluster.pushes > 0)
             assert asyncio.get_running_loop().time() - began < 1
             await until(lambda: not cluster.store.owners())
@@ -231,12 +233,12 @@ def test_z10_delivery_begins_at_once_when_the_owner_is_back():
     asyncio.run(scenario())
 
 
-def test_hints_that_come_while_the_owner_is_up_are_delivered_soon():
-    """A frame that was lost, a queue that was full: nobody went down, so nobody comes up."""
+def test_hints_added_while_the_owner_is_up_are_delivered_soon():
+    """After a lost frame or a full queue the owner never went down, so no node-up event follows."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await asyncio.sleep(0)
             cluster.store.add_sets(B, [item_of(1)])
             await until(lambda: not cluster.store.owners())
@@ -246,32 +248,32 @@ def test_hints_that_come_while_the_owner_is_up_are_delivered_soon():
 
 
 def test_nothing_is_sent_without_a_view_or_to_a_node_that_is_down():
-    """Where hints belong is the layout's word; before it is known everybody seems to have left."""
+    """The layout decides where hints go. Until it is known, all nodes would seem to have left."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.store.add_sets(C, [item_of(1)])
             assert not await cluster.replay.wait(0.05)
-            cluster.replay.on_view(sight(A, C, down=[B]))
+            cluster.replay.on_view(view_with(A, C, down=[B]))
             await until(lambda: list(cluster.store.owners()) == [B])
             assert list(cluster.taken) == [C]
 
     asyncio.run(scenario())
 
 
-def test_z9_hints_of_the_run_before_are_delivered(tmp_path):
-    """Riak's fallbacks forgot after a restart that they had something to hand over."""
+def test_z9_hints_from_before_a_restart_are_delivered(tmp_path):
+    """Riak's fallbacks forgot after a restart that they had data to hand off."""
 
     async def scenario() -> None:
         engine = LogEngine.open(f"{tmp_path}/hints")
         async with running(Cluster(engine)) as cluster:
-            cluster.replay.on_view(sight(A, down=[B]))
+            cluster.replay.on_view(view_with(A, down=[B]))
             cluster.store.add_sets(B, [item_of(1)])
         engine.close()
         engine = LogEngine.open(f"{tmp_path}/hints")
         async with running(Cluster(engine)) as cluster:
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: not cluster.store.owners())
             assert cluster.taken == {B: {name_of(1): set_of(1)}}
         engine.close()
@@ -279,18 +281,18 @@ def test_z9_hints_of_the_run_before_are_delivered(tmp_path):
     asyncio.run(scenario())
 
 
-# What fails
+# Failures
 
 
-def test_a_hint_stays_until_it_is_durably_taken():
-    """An answer that is missing or says no leaves it; it is tried again, and sent twice at worst."""
+def test_hint_is_kept_until_the_owner_acknowledges_it():
+    """After a missing reply or a refusal the hint is retried, and at worst sent twice."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1), item_of(2)])
             cluster.away = [B]
             cluster.refuse = [(B, name_of(2))]
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: cluster.pushes > 0)
             assert cluster.store.statistics().present == 2
             cluster.away = []
@@ -305,36 +307,35 @@ def test_a_hint_stays_until_it_is_durably_taken():
     asyncio.run(scenario())
 
 
-def test_pauses_grow_while_it_fails_and_end_when_the_owner_is_back(monkeypatch):
-    """A node that refuses is not asked hundreds of times a second; one that was restarted is asked at
-    once."""
+def test_backoff_grows_during_failures_and_resets_when_the_owner_is_back(monkeypatch):
+    """A failing node is not retried hundreds of times per second, but a restarted one is retried at once."""
     monkeypatch.setattr(hint_replay, "_PAUSES", Backoff(10, 30_000))
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.away = [B]
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             progress = cluster.replay._deliveries
             await until(lambda: B in progress and progress[B].backoff_step >= 5)
             assert cluster.pushes < 10
             cluster.away = []
-            cluster.replay.on_view(sight(A, down=[B]))
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, down=[B]))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: not cluster.store.owners())
 
     asyncio.run(scenario())
 
 
-def test_a_push_without_an_end_is_given_up(monkeypatch):
-    """It would hold its owner's deliveries for ever."""
+def test_hanging_push_times_out(monkeypatch):
+    """It would block the deliveries to its owner forever."""
     monkeypatch.setattr(hint_replay, "PUSH_TIMEOUT_S", 0.01)
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: cluster.replay.statistics().failures > 0)
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
@@ -343,7 +344,7 @@ def test_a_push_without_an_end_is_given_up(monkeypatch):
 
 
 def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
-    """It is told where it is, and the owner is tried again."""
+    """The error is logged with the owner's name, and the delivery is retried."""
 
     async def scenario() -> None:
         async def fail(node: NodeId) -> None:
@@ -354,7 +355,7 @@ def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
             cluster.on_push = fail
             cluster.store.add_sets(B, [item_of(1)])
             cluster.store.add_sets(C, [item_of(1)])
-            cluster.replay.on_view(sight(A, B, C))
+            cluster.replay.on_view(view_with(A, B, C))
             await until(lambda: not cluster.store.owners())
 
     asyncio.run(scenario())
@@ -362,13 +363,13 @@ def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
 
 
 def test_a_hint_added_during_its_delivery_is_delivered_again():
-    """The set under way does not have the newer write."""
+    """The version set in flight lacks the newer write."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: cluster.in_flight > 0)
             cluster.store.add_sets(B, [item_of(1, actor=2, timestamp=2)])
             cluster.gate.set()
@@ -379,15 +380,15 @@ def test_a_hint_added_during_its_delivery_is_delivered_again():
     asyncio.run(scenario())
 
 
-def test_hints_under_way_at_the_stop_stay():
-    """Nobody knows whether they arrived; the next start sends them again."""
+def test_hints_in_flight_at_shutdown_are_kept():
+    """They may not have arrived, so the next start sends them again."""
 
     async def scenario() -> None:
         cluster = Cluster()
         cluster.gate.clear()
         async with running(cluster):
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: cluster.in_flight > 0)
         assert cluster.in_flight == 0
         assert [hint.name for hint in take_all(cluster.store, B)] == [name_of(1)]
@@ -399,14 +400,14 @@ def test_hints_under_way_at_the_stop_stay():
 
 
 def test_hints_for_a_node_that_has_left_go_to_the_primaries_of_the_key():
-    """They may be the last copies; they end only when all primaries have them."""
+    """They may be the last copies, so they are removed only when all primaries have them."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = [A, C, D]
             cluster.store.add_sets(B, [item_of(1), item_of(2)])
             cluster.refuse = [(D, name_of(2))]
-            cluster.replay.on_view(sight(A, C, D))
+            cluster.replay.on_view(view_with(A, C, D))
             await until(lambda: cluster.store.statistics().present == 1)
             assert name_of(2) in cluster.taken[A]
             cluster.refuse = []
@@ -418,22 +419,22 @@ def test_hints_for_a_node_that_has_left_go_to_the_primaries_of_the_key():
     asyncio.run(scenario())
 
 
-def test_hints_for_a_node_that_holds_the_key_no_more_go_to_the_primaries():
-    """It is in the layout still, with other partitions."""
+def test_hints_for_a_former_replica_of_the_key_go_to_the_primaries():
+    """It is still in the layout, with other partitions."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = [A, C, D]
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, B, C, D))
+            cluster.replay.on_view(view_with(A, B, C, D))
             await until(lambda: not cluster.store.owners())
             assert cluster.taken == {node: {name_of(1): set_of(1)} for node in (A, C, D)}
 
     asyncio.run(scenario())
 
 
-def test_hints_for_others_do_not_keep_an_owner_from_its_own():
-    """Most of what waits for B is other nodes' now, and one of these is down."""
+def test_redirected_hints_do_not_block_the_owners_other_hints():
+    """Most hints for B now belong to other nodes, one of which is down."""
 
     async def scenario() -> None:
         cluster = Cluster()
@@ -442,7 +443,7 @@ def test_hints_for_others_do_not_keep_an_owner_from_its_own():
         cluster.replay._primaries_of = lambda digest, name: [A, C, D] if name in moved else [A, B, C]
         async with running(cluster):
             cluster.store.add_sets(B, [item_of(number) for number in range(2200)])
-            cluster.replay.on_view(sight(A, B, C, down=[D]))
+            cluster.replay.on_view(view_with(A, B, C, down=[D]))
             await until(lambda: len(cluster.taken.get(B, {})) == 200)
             assert cluster.store.statistics().present == 2000
 
@@ -450,30 +451,30 @@ def test_hints_for_others_do_not_keep_an_owner_from_its_own():
 
 
 def test_a_key_without_primaries_keeps_its_hint():
-    """Taken by all of nobody is not taken."""
+    """An empty list of primaries must not count as "all primaries have acknowledged"."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = []
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A))
+            cluster.replay.on_view(view_with(A))
             await until(lambda: cluster.replay.statistics().rounds > 1)
             assert cluster.store.statistics().present == 1
 
     asyncio.run(scenario())
 
 
-def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
-    """Scylla delivered to a node that was on its way out, and the hints left with it."""
+def test_z17_hints_delivered_to_a_leaving_node_also_go_to_the_primaries():
+    """Scylla delivered hints to a node that was leaving, and lost them with it."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, B, C, D))
+            cluster.replay.on_view(view_with(A, B, C, D))
             await until(lambda: cluster.in_flight > 0)
             cluster.primaries = [A, C, D]
-            cluster.replay.on_view(sight(A, C, D))
+            cluster.replay.on_view(view_with(A, C, D))
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
             assert all(cluster.taken[node] == {name_of(1): set_of(1)} for node in (A, C, D))
@@ -486,7 +487,7 @@ def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
 
 
 def test_deliveries_are_bounded():
-    """A node that is back is not buried, and the sender holds a few parcels and no more."""
+    """A returning node is not overloaded, and the sender holds only a few packets in memory."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
@@ -497,7 +498,7 @@ def test_deliveries_are_bounded():
                 cluster.store.add_sets(
                     owner, [(key_of(number), name_of(number), value) for number in range(700)]
                 )
-            cluster.replay.on_view(sight(A, *owners))
+            cluster.replay.on_view(view_with(A, *owners))
             most = hint_replay.OWNERS_MAX * hint_replay.PACKETS_MAX
             await until(lambda: cluster.in_flight == most)
             assert len(cluster.replay.statistics().delivering) == hint_replay.OWNERS_MAX
@@ -513,22 +514,22 @@ def test_deliveries_are_bounded():
 # Waiting
 
 
-def test_waiting_ends_when_the_hints_of_then_are_delivered():
-    """What is added meanwhile is not waited for, or a busy node could never be taken out of service."""
+def test_wait_ends_when_the_hints_present_at_its_start_are_delivered():
+    """It ignores hints added meanwhile, or a busy node could never be taken out of service."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             added = 0
 
-            async def more(node: NodeId) -> None:
+            async def add_more_hints(node: NodeId) -> None:
                 nonlocal added
                 added += 1
                 cluster.store.add_sets(B, [item_of(1000 + added), item_of(1)])
 
-            cluster.on_push = more
+            cluster.on_push = add_more_hints
             assert await cluster.replay.wait(0)
             cluster.store.add_sets(B, [item_of(number) for number in range(50)])
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             assert await cluster.replay.wait(10)
             assert set(map(name_of, range(50))) <= set(cluster.taken[B])
             assert cluster.store.statistics().present > 0
@@ -537,14 +538,14 @@ def test_waiting_ends_when_the_hints_of_then_are_delivered():
     asyncio.run(scenario())
 
 
-def test_waiting_does_not_sit_out_long_pauses():
-    """Somebody watches: what failed is tried each second."""
+def test_wait_cuts_a_long_backoff_short():
+    """While a caller waits, failed deliveries are retried every second."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.away = [B]
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(
                 lambda: B in cluster.replay._deliveries and cluster.replay._deliveries[B].rounds_begun > 0
             )
@@ -556,15 +557,15 @@ def test_waiting_does_not_sit_out_long_pauses():
     asyncio.run(scenario())
 
 
-def test_waiting_for_what_cannot_be_delivered_ends_with_its_time():
-    """Hints for a node that stays down, and an own set that cannot be read."""
+def test_wait_for_undeliverable_hints_times_out():
+    """One hint is for a node that stays down, and the other needs an unreadable local record."""
 
     async def scenario() -> None:
         async with running(Cluster()) as cluster:
             add_keys(cluster.store, C, [1])
             cluster.local[key_of(1)] = None
             cluster.store.add_sets(B, [item_of(1)])
-            cluster.replay.on_view(sight(A, C, down=[B]))
+            cluster.replay.on_view(view_with(A, C, down=[B]))
             assert not await cluster.replay.wait(0.2)
             assert cluster.store.statistics().present == 2
             assert cluster.replay.statistics().unreadable > 0
@@ -574,7 +575,7 @@ def test_waiting_for_what_cannot_be_delivered_ends_with_its_time():
 
 @pytest.mark.deep
 def test_a_hundred_thousand_keys_are_delivered_in_seconds(tmp_path: Path):
-    """A node that was down for a minute is whole again before anybody asks."""
+    """A node that was down for a minute must catch up quickly."""
 
     async def scenario() -> None:
         engine = LogEngine.open(f"{tmp_path}/hints", partitions=65536)
@@ -583,7 +584,7 @@ def test_a_hundred_thousand_keys_are_delivered_in_seconds(tmp_path: Path):
                 add_keys(cluster.store, B, range(first, first + 500))
             cluster.keep(*range(100_000))
             began = asyncio.get_running_loop().time()
-            cluster.replay.on_view(sight(A, B))
+            cluster.replay.on_view(view_with(A, B))
             await until(lambda: not cluster.store.owners())
             assert asyncio.get_running_loop().time() - began < 20
             assert len(cluster.taken[B]) == 100_000

@@ -1,4 +1,4 @@
-"""Stored hints: they come back whole or are called corrupt, and lie in the range of their owner."""
+"""Stored hints round-trip or are reported as corrupt, and their digests lie in their owner's range."""
 
 from __future__ import annotations
 
@@ -15,14 +15,16 @@ KEYS = st.binary(min_size=16, max_size=16)
 
 
 @given(OWNERS, KEYS, st.binary(max_size=20), st.booleans(), st.integers(0, 2**48))
-def test_hint_comes_back_whole(owner: NodeId, key: bytes, one: bytes, local: bool, stored_ms: int) -> None:
-    hint = Hint(owner, key, b"name", one, local or not one, stored_ms, b"place")
+def test_hint_round_trips(owner: NodeId, key: bytes, encoded: bytes, local: bool, stored_ms: int) -> None:
+    hint = Hint(owner, key, b"name", encoded, local or not encoded, stored_ms, b"place")
     assert decode(hint.encode(), b"name", b"place") == hint
 
 
 @given(OWNERS, KEYS, st.data())
-def test_damaged_hint_is_corrupt_or_another_one(owner: NodeId, key: bytes, data: st.DataObject) -> None:
-    """Never another error: whoever walks over hints goes on behind it."""
+def test_damaged_hint_decodes_or_raises_corrupt_record(
+    owner: NodeId, key: bytes, data: st.DataObject
+) -> None:
+    """No other error is raised, so that a scan of the hints can continue after it."""
     value = bytearray(Hint(owner, key, b"", b"", True, 1).encode())
     for _ in range(data.draw(st.integers(1, 3))):
         value[data.draw(st.integers(0, len(value) - 1))] = data.draw(st.integers(0, 255))
@@ -33,19 +35,22 @@ def test_damaged_hint_is_corrupt_or_another_one(owner: NodeId, key: bytes, data:
 
 
 @pytest.mark.parametrize("value", [b"", bytes(28), b"\x02\x01\x01" + bytes(26), b"\x01\x00\x01" + bytes(26)])
-def test_what_is_no_hint_is_corrupt(value: bytes) -> None:
+def test_malformed_hint_is_corrupt(value: bytes) -> None:
     with pytest.raises(CorruptRecord):
         decode(value)
 
 
 @given(OWNERS, KEYS)
-def test_scan_of_an_owners_range_meets_its_hints(owner: NodeId, key: bytes) -> None:
-    found = OwnerRange(owner)
-    assert found.first < found.hint_digest(key) <= found.last
-    assert (found.key_space, found.set_space) == (found.set_space - 1, found.key_space + 1)
+def test_owners_range_contains_its_hints(owner: NodeId, key: bytes) -> None:
+    owner_range = OwnerRange(owner)
+    assert owner_range.first < owner_range.hint_digest(key) <= owner_range.last
+    assert (owner_range.key_space, owner_range.set_space) == (
+        owner_range.set_space - 1,
+        owner_range.key_space + 1,
+    )
 
 
 @pytest.mark.parametrize("name", ["", "n" * 256])
-def test_node_that_cannot_be_named_is_refused(name: str) -> None:
+def test_empty_or_overlong_node_id_is_refused(name: str) -> None:
     with pytest.raises(InvalidRequest, match="1 to 255 bytes"):
         OwnerRange(NodeId(name))

@@ -1,4 +1,4 @@
-"""The store of hints: nothing is evicted, nothing is forgotten, every hint ends once."""
+"""The hint store never evicts or silently loses a hint, and counts the removal of each hint once."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def wall() -> HandClock:
 
 @pytest.fixture(params=["memory", "log"])
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
-    """What hints lie in, in memory and on a disk."""
+    """The engine that holds the hints, in memory or on disk."""
     opened = MemoryEngine() if request.param == "memory" else LogEngine.open(f"{tmp_path}/hints")
     yield opened
     opened.close()
@@ -60,20 +60,20 @@ def store(engine: Engine, wall: HandClock) -> HintStore:
 # Adding
 
 
-def test_bytes_of_a_hint_are_for_ever():
-    """Hints of the version before are delivered after an upgrade."""
+def test_hint_encoding_is_pinned():
+    """Hints that the previous version wrote are delivered after an upgrade."""
     hint = Hint(NodeId("n2"), bytes(range(16)), b"name", b"set", True, NOON, b"place")
     value = hint.encode()
     assert value.hex() == "01030200" + "0068e5cf8b010000" + bytes(range(16)).hex() + b"n2set".hex()
     assert decode(value, b"name", b"place") == hint
-    places = OwnerRange(NodeId("n2"))
-    assert (places.key_space, places.set_space) == (1414810862, 1414810863)
-    assert places.hint_digest(bytes(range(16))).hex() == "fb0001020304050639b006bd8203f101"
-    assert places.key_only_template(NOON) == hint._replace(set=b"", digest=bytes(16)).encode()
+    owner_range = OwnerRange(NodeId("n2"))
+    assert (owner_range.key_space, owner_range.set_space) == (1414810862, 1414810863)
+    assert owner_range.hint_digest(bytes(range(16))).hex() == "fb0001020304050639b006bd8203f101"
+    assert owner_range.key_only_template(NOON) == hint._replace(set=b"", digest=bytes(16)).encode()
 
 
-def test_a_key_is_remembered_once_and_costs_no_write_again(store, engine):
-    """A million writes to one key are one small hint: the owner gets the set as it is at the delivery."""
+def test_repeated_key_only_hint_is_stored_once_and_causes_no_write(store, engine):
+    """A million writes to one key leave one small hint. The owner gets the version set as of the delivery."""
     add_keys(store, B, [1, 2])
     before = engine.statistics().stored_bytes
     for _ in range(3):
@@ -83,22 +83,22 @@ def test_a_key_is_remembered_once_and_costs_no_write_again(store, engine):
 
 
 def test_a_key_repeated_in_a_batch_counts_once(store):
-    """What is counted is what is there."""
     add_keys(store, B, [1, 2, 1, 3, 3, 3])
     assert store.statistics().stored == store.statistics().present == 3
     assert sorted(hint.name for hint in take_all(store, B)) == [name_of(1), name_of(2), name_of(3)]
 
 
-def test_the_ticket_covers_hints_that_were_there_before(store):
-    """Whoever adds a key again must wait for the first write of it as well."""
+def test_ticket_covers_hints_that_already_existed(store):
+    """A caller that adds a key again must also wait for the fsync of its first hint."""
     ticket = add_keys(store, B, [1])
     assert add_keys(store, B, [1]) == ticket
     assert add_keys(store, B, []) == ticket
     assert store.add_sets(C, [item_of(1)]) > ticket
 
 
-def test_a_hint_says_all_that_its_delivery_needs(store):
-    """Address, digest and set; of a key only, that the own set is to be sent."""
+def test_hint_contains_all_that_its_delivery_needs(store):
+    """Its address, digest and version set. A key-only hint instead has a flag to send the local version
+    set."""
     add_keys(store, B, [1])
     store.add_sets(B, [item_of(2)])
     hints = sorted(take_all(store, B), key=lambda hint: hint.name)
@@ -110,17 +110,18 @@ def test_a_hint_says_all_that_its_delivery_needs(store):
     assert [hint.stored_ms for hint in hints] == [NOON, NOON]
 
 
-def test_hints_are_the_owners_own(store):
-    """Two nodes may miss the same key; each is told, and the delivery to one says nothing of the other."""
+def test_hints_are_kept_per_owner(store):
+    """Two nodes may miss the same key. Each has its own hint, and a delivery to one does not affect the
+    other."""
     add_keys(store, B, [1, 2])
     add_keys(store, C, [2, 3])
     assert sorted(hint.name for hint in take_all(store, C)) == [name_of(2), name_of(3)]
     store.delivered(take_all(store, B))
-    assert {owner: one.hints for owner, one in store.owners().items()} == {C: 2}
+    assert {owner: summary.hints for owner, summary in store.owners().items()} == {C: 2}
 
 
 def test_sets_for_one_key_are_merged(store):
-    """A fallback that is written to twice keeps both: what it tells and delivers is their merge."""
+    """A fallback that gets two writes keeps both, and returns their merge to reads and deliveries."""
     first, second = item_of(1, actor=1), item_of(1, actor=2, timestamp=2)
     store.add_sets(B, [first])
     store.add_sets(B, [second, first])
@@ -130,16 +131,16 @@ def test_sets_for_one_key_are_merged(store):
     assert store.statistics().stored == 1
 
 
-def test_sets_are_told_merged_over_all_owners(store):
-    """A fallback stands in for whoever is down: a read must see all it has taken."""
-    one, other = item_of(1, actor=1), item_of(1, actor=2, timestamp=2)
-    store.add_sets(B, [one])
-    store.add_sets(C, [other, item_of(2)])
-    assert store.sets_for([key_of(1), key_of(2)]) == [versions.merge(one[2], other[2]), set_of(2)]
+def test_reads_merge_the_version_sets_of_all_owners(store):
+    """A fallback accepts writes for any node that is down, and a read must see all of them."""
+    first, second = item_of(1, actor=1), item_of(1, actor=2, timestamp=2)
+    store.add_sets(B, [first])
+    store.add_sets(C, [second, item_of(2)])
+    assert store.sets_for([key_of(1), key_of(2)]) == [versions.merge(first[2], second[2]), set_of(2)]
 
 
-def test_a_key_and_a_set_become_one_hint_that_is_both(store):
-    """A node may turn from a fallback into a primary of a key: what it keeps in either role is owed."""
+def test_key_only_hint_and_version_set_combine_into_one_hint(store):
+    """A fallback may become a primary of the key. The owner needs the writes from both roles."""
     store.add_sets(B, [item_of(1)])
     add_keys(store, B, [1])
     add_keys(store, B, [2])
@@ -152,23 +153,23 @@ def test_a_key_and_a_set_become_one_hint_that_is_both(store):
     assert balance(store) == 0
 
 
-def test_a_set_that_is_none_is_refused_before_anything_is_stored(store):
-    """All or none: the sender is told, and counts this node's reply for nothing."""
+def test_malformed_version_set_is_refused_before_anything_is_stored(store):
+    """The batch is atomic. The sender gets an error, and does not count this node towards its quorum."""
     for bad in (b"", b"rubbish"):
         with pytest.raises(CorruptRecord):
             store.add_sets(B, [item_of(1), (key_of(2), name_of(2), bad)])
     assert store.statistics().stored == 0
 
 
-def test_a_node_id_that_is_none_is_refused(store):
+def test_invalid_node_id_is_refused(store):
     """It comes from another node's packet."""
     for owner in ("", "n" * 256):
         with pytest.raises(ValueError, match="1 to 255 bytes"):
             store.add_sets(NodeId(owner), [item_of(1)])
 
 
-def test_a_batch_beyond_what_is_read_at_once_is_added_in_parts(store, monkeypatch):
-    """Version sets in the way of a batch of keys must not fill the memory."""
+def test_batch_beyond_the_read_limit_is_added_in_parts(store, monkeypatch):
+    """Adding keys reads their existing hints, whose version sets must not fill the memory."""
     monkeypatch.setattr("sadik.node.repair.hints.store.READ_BYTES_MAX", 100)
     store.add_sets(B, [item_of(number) for number in range(0, 20, 2)])
     add_keys(store, B, range(20))
@@ -179,7 +180,7 @@ def test_a_batch_beyond_what_is_read_at_once_is_added_in_parts(store, monkeypatc
 
 
 def test_the_longest_name_has_a_hint(store):
-    """A hint must not need more than an engine takes."""
+    """A hint must stay within the engine's size limits."""
     name = digest.address_name(b"b" * 255, b"k" * 65535)
     key = digest.digest(name)
     store.add_keys(B, 1, key, name, bytes(8), len(name).to_bytes(8, "little"))
@@ -191,7 +192,7 @@ def test_the_longest_name_has_a_hint(store):
 
 
 def test_a_full_store_refuses_and_evicts_nothing(engine, wall):
-    """What was promised to a node that is down is not taken back for what comes later."""
+    """Hints that were accepted for a down node are not dropped in favor of later ones."""
     store = store_on(engine, wall, bytes_max=1000)
     add_keys(store, B, [1, 2, 3])
     before = store.statistics()
@@ -205,7 +206,7 @@ def test_a_full_store_refuses_and_evicts_nothing(engine, wall):
     assert len(take_all(store, B)) == 3
 
 
-def test_a_full_store_has_room_again_when_its_hints_are_delivered(engine, wall):
+def test_full_store_accepts_hints_again_after_a_delivery(engine, wall):
     store = store_on(engine, wall, bytes_max=4000)
     with pytest.raises(LimitReached):  # noqa: PT012
         for number in range(1000):
@@ -217,8 +218,8 @@ def test_a_full_store_has_room_again_when_its_hints_are_delivered(engine, wall):
     add_keys(store, B, [number])
 
 
-def test_hints_are_kept_for_so_many_nodes_and_no_more(wall):
-    """Reads and metrics go through all of them."""
+def test_number_of_owners_is_limited(wall):
+    """Reads and metrics iterate over all owners."""
     store = store_on(MemoryEngine(), wall)
     for number in range(OWNERS_MAX):
         add_keys(store, NodeId(f"n{number}"), [1])
@@ -229,9 +230,8 @@ def test_hints_are_kept_for_so_many_nodes_and_no_more(wall):
 
 
 def test_a_full_disk_refuses_new_hints_and_keeps_the_others(wall):
-    """Removals are what makes room, and are written to the reserve; when even that is full, the rest is
-    delivered again.
-    """
+    """Removals free space, and are written to the disk reserve. If even that is full, the remaining hints are
+    delivered again."""
     files = SimFiles()
     store = store_on(open_log(files, wall), wall)
     add_keys(store, B, [1, 2])
@@ -250,7 +250,7 @@ def test_a_full_disk_refuses_new_hints_and_keeps_the_others(wall):
 
 
 def test_a_hint_stays_until_it_is_delivered(store):
-    """The count of replicas never falls: taking is not removing."""
+    """Taking a hint does not remove it, so the number of copies never falls."""
     add_keys(store, B, [1, 2, 3])
     hints = take_all(store, B)
     assert take_all(store, B) == []
@@ -261,8 +261,8 @@ def test_a_hint_stays_until_it_is_delivered(store):
     assert store.owners() == {}
 
 
-def test_a_delivery_that_is_told_twice_counts_once(store):
-    """A late reply of the first try must not remove what was added since."""
+def test_delivery_reported_twice_counts_once(store):
+    """A late reply to the first attempt must not remove a hint that was added since."""
     add_keys(store, B, [1])
     hints = take_all(store, B)
     assert store.delivered(hints) == 1
@@ -274,7 +274,7 @@ def test_a_delivery_that_is_told_twice_counts_once(store):
 
 @pytest.mark.parametrize("kind", ["key", "set"])
 def test_a_hint_added_during_its_delivery_stays(store, kind):
-    """The newer write was refused by the owner too: the set under way does not have it."""
+    """The owner missed the newer write too, and the version set in flight lacks it."""
 
     def add(timestamp: int) -> None:
         if kind == "key":
@@ -294,7 +294,7 @@ def test_a_hint_added_during_its_delivery_stays(store, kind):
 
 
 def test_pages_are_bounded_in_hints_and_in_bytes(store):
-    """A delivery is paced: no page may be of any size."""
+    """Deliveries are throttled page by page, so a page must be bounded."""
     store.add_sets(B, [item_of(number) for number in range(9)])
     assert len(store.take(B, b"", 4, 1 << 20).hints) == 4
     assert len(store.take(B, b"", 8, 1).hints) == 0
@@ -302,23 +302,23 @@ def test_pages_are_bounded_in_hints_and_in_bytes(store):
     assert hint.owner == B
 
 
-def test_owners_that_share_a_range_get_their_own(store):
-    """The range begins with one byte: among 300 nodes some share it."""
-    tags: dict[bytes, NodeId] = {}
+def test_owners_that_share_a_digest_range_get_only_their_own_hints(store):
+    """A range is identified by a one-byte prefix, so some of 300 nodes share one."""
+    by_prefix: dict[bytes, NodeId] = {}
     for number in range(300):
         node = NodeId(f"n{number}")
-        if OwnerRange(node).first in tags:
+        if OwnerRange(node).first in by_prefix:
             break
-        tags[OwnerRange(node).first] = node
-    twin = tags[OwnerRange(node).first]
+        by_prefix[OwnerRange(node).first] = node
+    twin = by_prefix[OwnerRange(node).first]
     add_keys(store, node, [1, 2, 3])
     add_keys(store, twin, [2, 4])
     assert sorted(hint.name for hint in take_all(store, twin)) == [name_of(2), name_of(4)]
     assert sorted(hint.name for hint in take_all(store, node)) == [name_of(1), name_of(2), name_of(3)]
 
 
-def test_a_key_whose_place_is_taken_is_refused_and_never_mixed_up(store):
-    """It takes 2**60 hashes to make two such keys; even then the other key's hint stays what it is."""
+def test_key_with_a_colliding_hint_digest_is_refused(store):
+    """Finding two such keys takes 2**60 hashes. Even then, the first key's hint is unchanged."""
     twin = key_of(1)[:15] + bytes((key_of(1)[15] ^ 1,))
     store.add_sets(B, [item_of(1)])
     with pytest.raises(LimitReached):
@@ -330,25 +330,26 @@ def test_a_key_whose_place_is_taken_is_refused_and_never_mixed_up(store):
     assert balance(store) == 0
 
 
-def test_who_minted_as_a_fallback_is_told_when_whole_hints_go(store):
-    """Its old actor's events may now be in none of its stores; keys alone are no such events."""
-    told: list[int] = []
-    store.on_sets_removed = lambda: told.append(store.statistics().present)
+def test_listener_is_notified_when_hints_with_version_sets_are_removed(store):
+    """Writes that this node issued as a fallback under its old actor may now be in none of its stores.
+    Key-only hints hold no such writes."""
+    events: list[int] = []
+    store.on_sets_removed = lambda: events.append(store.statistics().present)
     add_keys(store, B, [1])
     store.add_sets(C, [item_of(2)])
     assert store.has_sets
     store.delivered(take_all(store, B))
-    assert told == []
+    assert events == []
     store.delivered(take_all(store, C))
-    assert told == [0]
+    assert events == [0]
     assert not store.has_sets
 
 
-# Age
+# Expiry
 
 
-def test_an_old_hint_is_never_delivered(store, wall):
-    """T1: what it holds may have been deleted since, and the delete forgotten."""
+def test_expired_hint_is_never_delivered(store, wall):
+    """T1: its value may have been deleted since, and the tombstone purged."""
     add_keys(store, B, [1])
     wall.now_ms += 1000
     add_keys(store, B, [1, 2])
@@ -357,10 +358,9 @@ def test_an_old_hint_is_never_delivered(store, wall):
     assert (store.statistics().expired, balance(store)) == (1, 0)
 
 
-def test_what_replaces_an_old_hint_has_an_age_of_its_own(store, wall):
-    """With all primaries down it is the only copy of a write that was just acknowledged, also where an older
-    value stays beside it.
-    """
+def test_new_value_resets_the_age_of_a_hint(store, wall):
+    """With all primaries down, the hint is the only copy of a write that was just acknowledged. That also
+    holds if an older value remains as its sibling."""
     old, blind = set_of(1, timestamp=5), versions.event(set_of(2, timestamp=5), (), 9, 6, payload=b"beside")
     new = versions.event(old, None, 9, 6, payload=b"new")
     store.add_sets(B, [(key_of(1), name_of(1), old), (key_of(2), name_of(2), set_of(2, timestamp=5))])
@@ -375,8 +375,8 @@ def test_what_replaces_an_old_hint_has_an_age_of_its_own(store, wall):
     assert (store.statistics().expired, balance(store)) == (2, 0)
 
 
-def test_expiry_walks_only_when_something_can_be_old(store, wall, engine, monkeypatch):
-    """A walk over millions of hints each second would be all the store does."""
+def test_expiry_scans_only_when_a_hint_can_have_expired(store, wall, engine, monkeypatch):
+    """Scanning millions of hints every second would take all of the store's time."""
     scans: list[bytes] = []
     scan = engine.scan
     monkeypatch.setattr(engine, "scan", lambda *arguments: scans.append(arguments[0]) or scan(*arguments))
@@ -396,8 +396,8 @@ def test_expiry_walks_only_when_something_can_be_old(store, wall, engine, monkey
     assert scans == []
 
 
-def test_expiry_leaves_what_is_under_delivery(store, wall):
-    """It would count twice; it goes with the answer, or in the next round."""
+def test_expiry_skips_hints_that_are_being_delivered(store, wall):
+    """The hint would be counted twice. The reply removes it, or else the next round does."""
     add_keys(store, B, [1])
     hints = take_all(store, B)
     wall.now_ms += AGE_MS
@@ -407,8 +407,8 @@ def test_expiry_leaves_what_is_under_delivery(store, wall):
     assert (store.statistics().expired, balance(store)) == (0, 0)
 
 
-def test_hints_that_come_during_a_round_of_expiry_age_too(store, wall):
-    """The oldest time that a round finds must not forget what came behind its back."""
+def test_hints_added_during_an_expiry_round_expire_too(store, wall):
+    """The oldest time that a round computes must include hints that were added behind its cursor."""
     add_keys(store, B, range(300))
     wall.now_ms += AGE_MS
     assert store.expire()
@@ -416,7 +416,7 @@ def test_hints_that_come_during_a_round_of_expiry_age_too(store, wall):
     add_keys(store, B, [1000])
     while store.expire():
         pass
-    assert {owner: one.oldest_ms for owner, one in store.owners().items()} == {
+    assert {owner: summary.oldest_ms for owner, summary in store.owners().items()} == {
         B: NOON + AGE_MS,
         C: NOON + AGE_MS,
     }
@@ -443,11 +443,11 @@ def damage(directory: Path, needle: bytes) -> None:
 
 @pytest.mark.parametrize("kind", ["key", "set"])
 def test_z16_a_corrupt_hint_is_dropped_once_and_the_others_are_delivered(tmp_path, wall, kind):
-    """Scylla retried a corrupt segment for ever; the loss is told, for Merkle trees to find what it was."""
+    """Scylla retried a corrupt segment forever. The loss is reported, so that anti-entropy repairs it."""
     engine = LogEngine.open(f"{tmp_path}/hints")
     store = store_on(engine, wall)
-    told: list[str] = []
-    store.on_sets_removed = lambda: told.append("whole")
+    events: list[str] = []
+    store.on_sets_removed = lambda: events.append("whole")
     if kind == "key":
         add_keys(store, B, range(5))
     else:
@@ -461,13 +461,13 @@ def test_z16_a_corrupt_hint_is_dropped_once_and_the_others_are_delivered(tmp_pat
     store.release(hints)
     assert len(take_all(store, B)) == 4
     assert (store.statistics().dropped, store.statistics().present, balance(store)) == (1, 4, 0)
-    assert told == ([] if kind == "key" else ["whole"])
+    assert events == ([] if kind == "key" else ["whole"])
     assert store.losses == losses
     engine.close()
 
 
-def test_a_corrupt_hint_in_the_way_of_a_new_one_is_dropped(tmp_path, wall):
-    """The new one stands for both: nothing is refused for what a disk did."""
+def test_corrupt_hint_is_replaced_by_a_new_hint_for_its_key(tmp_path, wall):
+    """Disk corruption must not cause the new hint to be refused."""
     engine = LogEngine.open(f"{tmp_path}/hints")
     store = store_on(engine, wall)
     add_keys(store, B, range(4))
@@ -482,23 +482,22 @@ def test_a_corrupt_hint_in_the_way_of_a_new_one_is_dropped(tmp_path, wall):
     engine.close()
 
 
-def test_reads_go_on_past_a_corrupt_hint_where_nothing_can_be_written(wall):
-    """A failed sync ends all writes, and a read wants none. The hint counts as long as it is there: the next
-    delivery drops it. What minted the set that it held mints under another name from now on.
-    """
+def test_reads_skip_a_corrupt_hint_when_the_engine_cannot_write(wall):
+    """A failed fsync stops all writes, but a read needs none. The hint is counted until the next delivery
+    drops it. The node that issued its version set must use a new actor from now on."""
     files = SimFiles()
     engine = open_log(files, wall)
     store = store_on(engine, wall)
     store.add_sets(C, [item_of(1), item_of(2)])
-    told: list[str] = []
-    store.on_sets_removed = lambda: told.append("whole")
+    events: list[str] = []
+    store.on_sets_removed = lambda: events.append("whole")
     (path,) = (path for path in files.paths() if name_of(1) in files.content(path))
     files.damage(path, files.content(path).find(name_of(1)), b"?")
     files.inject(Fault("sync", errno.EIO, "*", 0, 1))
     with pytest.raises(StorageFailed):
         engine.sync()
     assert store.sets_for([key_of(1), key_of(2)]) == [b"", set_of(2)]
-    assert told == ["whole"]
+    assert events == ["whole"]
     with pytest.raises(StorageFailed):
         store.add_sets(C, [item_of(1, actor=2)])
     assert (store.statistics().present, balance(store)) == (2, 0)
@@ -510,8 +509,9 @@ def test_reads_go_on_past_a_corrupt_hint_where_nothing_can_be_written(wall):
     assert (store.statistics().present, balance(store)) == (1, 0)
 
 
-def test_hints_of_nobody_are_removed_at_the_start(wall):
-    """Unreadable, and no readable neighbour says whose space it lies in: nothing could ever deliver it."""
+def test_hints_without_a_known_owner_are_removed_at_startup(wall):
+    """The hint is unreadable, and no readable hint in its space names the owner, so it can never be
+    delivered."""
     engine = MemoryEngine()
     engine.put(key_of(1), name_of(1), b"not a hint", 4711)
     add_keys(store_on(engine, wall), B, [1, 2])
@@ -522,8 +522,8 @@ def test_hints_of_nobody_are_removed_at_the_start(wall):
 
 
 @pytest.mark.parametrize("clean", [True, False], ids=["closed", "killed"])
-def test_what_a_damaged_region_took_is_told(wall, clean):
-    """Where not even the places are left nobody knows which hints there were, and everything is compared."""
+def test_hints_lost_in_a_damaged_region_are_reported(wall, clean):
+    """If even their digests are lost, the hints are unknown, and anti-entropy compares everything."""
     files = SimFiles()
     engine = open_log(files, wall)
     store = store_on(engine, wall)
@@ -539,23 +539,22 @@ def test_what_a_damaged_region_took_is_told(wall, clean):
         if at >= 0:
             files.damage(path, at - 48, bytes(500))
     store = store_on(open_log(files, wall, 2), wall)
-    left = take_all(store, B)
+    remaining = take_all(store, B)
     assert store.losses > 0
-    assert 0 < len(left) < 40
-    # The index of a closed segment still knows their places; without it nobody does.
-    assert (store.statistics().dropped == 40 - len(left)) is clean
+    assert 0 < len(remaining) < 40
+    # The index of a closed segment still has their digests. Without it they are unknown.
+    assert (store.statistics().dropped == 40 - len(remaining)) is clean
     assert balance(store) == 0
-    assert store.delivered(left) == len(left)
+    assert store.delivered(remaining) == len(remaining)
     assert store.statistics().present == 0
 
 
-# Accounts
+# Accounting
 
 
 def test_owners_are_known_after_a_restart(engine, wall):
-    """Each hint says whose it is: no other record has to survive with it. Owners that share the first byte of
-    their places are told apart.
-    """
+    """Each hint names its owner, so no other record has to survive with it. This includes owners whose hint
+    digests share their first byte."""
     nodes = [NodeId(f"n{number}") for number in range(40)]
     assert len({OwnerRange(node).first for node in nodes}) < len(nodes)
     store = store_on(engine, wall)
@@ -573,8 +572,8 @@ def test_owners_are_known_after_a_restart(engine, wall):
     assert store.statistics().stored == store.statistics().present == sum(range(1, 41)) - 8 + 3
 
 
-def test_old_hints_of_the_last_run_expire(engine, wall):
-    """Nothing beside the hints says how old the oldest is: the first round looks at all of them."""
+def test_hints_from_before_a_restart_expire(engine, wall):
+    """Only the hints themselves store their age, so the first expiry round scans all of them."""
     store = store_on(engine, wall)
     add_keys(store, B, range(500))
     wall.now_ms += 1000
@@ -585,11 +584,14 @@ def test_old_hints_of_the_last_run_expire(engine, wall):
     while store.expire():
         pass
     assert (store.statistics().expired, store.statistics().present) == (500, 501)
-    assert {owner: one.oldest_ms for owner, one in store.owners().items()} == {B: NOON + 1000, C: NOON + 1000}
+    assert {owner: summary.oldest_ms for owner, summary in store.owners().items()} == {
+        B: NOON + 1000,
+        C: NOON + 1000,
+    }
     assert store.losses == 500, "replicas are compared for what expired"
 
 
-def test_a_directory_with_a_ledger_opens_whole(tmp_path, wall):
+def test_directory_in_the_old_ledger_format_opens_with_all_hints(tmp_path, wall):
     """Commit 470053b kept totals and owners in a record of their own, the ledger. Its ``HintStore`` wrote
     this directory: keys 0 to 19 for B, sets of 0 and 30 for B and of 1 and 2 for C; then 7 was delivered.
     """
@@ -632,28 +634,28 @@ actions = st.lists(
 @given(actions)
 @settings(max_examples=60)
 def test_h1_every_hint_is_accounted_for(kind, script):
-    """Whatever happens in whatever order: the balance is zero, and what is there is what a model says."""
+    """After any sequence of actions, the balance is zero and the stored hints match a model."""
     wall, files = HandClock(), SimFiles()
     engine: Engine = MemoryEngine() if kind == "memory" else open_log(files, wall)
     store = store_on(engine, wall)
     model: dict[tuple[NodeId, bytes], int] = {}
     taken: list[tuple[list[Any], set[Any]]] = []
-    for number, (action, owner, what) in enumerate(script):
+    for number, (action, owner, argument) in enumerate(script):
         if action in ("keys", "sets"):
             if action == "keys":
-                add_keys(store, owner, what)
+                add_keys(store, owner, argument)
             else:
-                store.add_sets(owner, [item_of(key, actor=number + 1) for key in what])
-            for key in what:
+                store.add_sets(owner, [item_of(key, actor=number + 1) for key in argument])
+            for key in argument:
                 model.setdefault((owner, key_of(key)), wall.now_ms)
                 for _, touched in taken:
                     touched.add((owner, key_of(key)))
         elif action == "take":
-            hints = store.take(owner, b"", what, 1 << 20).hints
+            hints = store.take(owner, b"", argument, 1 << 20).hints
             assert all(model[owner, hint.digest] > wall.now_ms - AGE_MS for hint in hints)
             taken.append((list(hints), set()))
         elif action in ("delivered", "release") and taken:
-            hints, touched = taken.pop(what % len(taken))
+            hints, touched = taken.pop(argument % len(taken))
             if action == "release":
                 store.release(hints)
             else:
@@ -665,18 +667,18 @@ def test_h1_every_hint_is_accounted_for(kind, script):
             while store.expire():
                 pass
         elif action == "later":
-            wall.now_ms += what
+            wall.now_ms += argument
         elif action == "restart" and isinstance(engine, LogEngine):
             before = store.owners()
-            if what:
+            if argument:
                 engine.close()
             else:
                 files.kill()
             taken.clear()
             engine = open_log(files, wall, number + 2)
             store = store_on(engine, wall)
-            assert {node: one.hints for node, one in store.owners().items()} == {
-                node: one.hints for node, one in before.items()
+            assert {node: summary.hints for node, summary in store.owners().items()} == {
+                node: summary.hints for node, summary in before.items()
             }
         assert balance(store) == 0
         found = {
@@ -685,7 +687,7 @@ def test_h1_every_hint_is_accounted_for(kind, script):
             for entry in engine.scan(b"", b"\xff" * 16, 1000)
             if entry.space & ~1 == OwnerRange(node).key_space
         }
-        # Expired ones go when they are met.
+        # Expired hints are removed lazily.
         old = {key for key, stored_ms in model.items() if stored_ms <= wall.now_ms - AGE_MS}
         assert set(model) - old <= found <= set(model)
         for key in old - found:
@@ -695,36 +697,35 @@ def test_h1_every_hint_is_accounted_for(kind, script):
 
 
 @pytest.mark.parametrize("cut", [False, True], ids=["kill", "power cut"])
-def test_h1_holds_after_any_death(cut, wall):
-    """At every step of the disk: what was handed over is there after a kill, and the balance is zero after
-    either.
-    """
+def test_h1_holds_after_any_crash(cut, wall):
+    """Crash at a random disk operation. Accepted hints survive a kill, and the balance is zero after both a
+    kill and a power cut."""
     for seed in range(40):
         rng = random.Random(seed)
         files = SimFiles()
         engine = open_log(files, wall, segment_bytes=4096)
         store = store_on(engine, wall)
-        kept: set[bytes] = set()
+        accepted: set[bytes] = set()
         durable: set[bytes] = set()
-        unsure: set[bytes] = set()
+        in_flight: set[bytes] = set()
         files.crash_before(len(files.trace) + rng.randrange(1, 40), taken=rng.choice((0, 1, 47, 48, 200)))
         try:
             for _ in range(40):
                 numbers = [rng.randrange(60) for _ in range(5)]
-                unsure = {key_of(number) for number in numbers}
+                in_flight = {key_of(number) for number in numbers}
                 if rng.random() < 0.2:
                     engine.sync()
-                    durable = set(kept)
+                    durable = set(accepted)
                 elif rng.random() < 0.6:
                     add_keys(store, B, numbers)
-                    kept |= unsure
+                    accepted |= in_flight
                 else:
                     hints = store.take(B, b"", 4, 1 << 20).hints
-                    unsure = {hint.digest for hint in hints}
-                    kept -= unsure
-                    durable -= unsure
+                    in_flight = {hint.digest for hint in hints}
+                    accepted -= in_flight
+                    durable -= in_flight
                     store.delivered(hints)
-                unsure = set()
+                in_flight = set()
         except CrashPoint:
             pass
         if cut:
@@ -737,6 +738,6 @@ def test_h1_holds_after_any_death(cut, wall):
         if cut:
             assert durable <= found
         else:
-            assert kept <= found <= kept | unsure
+            assert accepted <= found <= accepted | in_flight
         assert store.statistics().dropped == 0
         assert len(found) == store.statistics().present
