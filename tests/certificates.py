@@ -1,4 +1,4 @@
-"""Certificates for tests: a CA, and what it has signed, made anew for each run."""
+"""Certificates for tests: a CA and the certificates that it signs, generated for each run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from sadik.env.certificates import Certificates
 
-HERE = ("127.0.0.1", "localhost")
+LOCAL_HOSTS = ("127.0.0.1", "localhost")
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 
 
@@ -29,16 +29,16 @@ class Files:
     key: str
 
     def options(self, ca: str) -> list[str]:
-        """What a node is told."""
+        """Return the TLS options of ``sadik-node``."""
         return ["--tls-cert", self.cert, "--tls-key", self.key, "--tls-ca", ca]
 
 
 class Authority:
-    """A CA; its own certificate is in ``files.cert``.
+    """A CA, whose own certificate is in ``files.cert``.
 
     Args:
-        above: The CA that has signed it, for one in the middle.
-        key: Of a CA whose certificate is renewed.
+        above: The parent CA, if this is an intermediate CA.
+        key: The existing key of a CA whose certificate is being renewed.
     """
 
     def __init__(
@@ -57,12 +57,12 @@ class Authority:
     def issue(
         self,
         name: str = "node",
-        hosts: Sequence[str] = HERE,
+        hosts: Sequence[str] = LOCAL_HOSTS,
         *,
         usages: Sequence[x509.ObjectIdentifier] = (SERVER, CLIENT),
         days: tuple[float, float] = (-1, 1),
     ) -> Files:
-        """A certificate for ``hosts``, valid between two days from now."""
+        """Issue a certificate for ``hosts``. ``days`` is its validity period, in days relative to now."""
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         key = ec.generate_private_key(ec.SECP256R1())
         return self._write(name, key, self, subject, hosts, usages, is_ca=False, days=days)
@@ -80,7 +80,7 @@ class Authority:
         days: tuple[float, float],
     ) -> Files:
         now = datetime.now(UTC)
-        built = (
+        builder = (
             x509.CertificateBuilder(issuer.name, subject, key.public_key(), x509.random_serial_number())
             .not_valid_before(now + timedelta(days=days[0]))
             .not_valid_after(now + timedelta(days=days[1]))
@@ -91,11 +91,11 @@ class Authority:
             )
         )
         if hosts:
-            names = [_general(host) for host in hosts]
-            built = built.add_extension(x509.SubjectAlternativeName(names), critical=False)
+            names = [_general_name(host) for host in hosts]
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         if usages:
-            built = built.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        signed = built.sign(issuer.key, hashes.SHA256())
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        signed = builder.sign(issuer.key, hashes.SHA256())
         files = Files(str(self._directory / f"{name}.pem"), str(self._directory / f"{name}.key"))
         Path(files.cert).write_bytes(signed.public_bytes(serialization.Encoding.PEM))
         Path(files.key).write_bytes(
@@ -108,7 +108,7 @@ class Authority:
         return files
 
 
-def _general(host: str) -> x509.GeneralName:
+def _general_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -117,7 +117,7 @@ def _general(host: str) -> x509.GeneralName:
 
 @cache
 def certificates_of_this_machine(clients: str = "no") -> Certificates:
-    """Of a node that is dialled at 127.0.0.1 or localhost."""
+    """Return certificates for a node that is reached at 127.0.0.1 or localhost."""
     with TemporaryDirectory() as directory:
         authority = Authority(Path(directory))
         files = authority.issue()

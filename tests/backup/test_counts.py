@@ -1,4 +1,4 @@
-"""A restore counts only the keys that it has brought back, and so does DBSIZE."""
+"""The key count of a restore, like DBSIZE, includes only the keys that were restored."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def step():
         yield step
 
 
-def backed_up(step, nodes, backup):
+def fill_and_back_up(step, nodes, backup):
     client = step(client_of(nodes, "n1", "0"))
     step(done(client, [*LIVE, *DEAD]))
     assert sadik(step, nodes, "backup", backup).code == 0
@@ -39,26 +39,26 @@ def backed_up(step, nodes, backup):
 @pytest.mark.parametrize("size", [1, 5])
 def test_keys_from_before_a_flush_are_not_counted(size):
     with TemporaryDirectory() as backup, in_steps(ScriptedLoop) as step, cluster(step, size, 1) as nodes:
-        client = backed_up(step, nodes, backup)
+        client = fill_and_back_up(step, nodes, backup)
         step(done(client, [["FLUSHDB"], ["SET", "later", "v"]]))
         for options in ([], ["--all"]):
-            ran = sadik(step, nodes, "restore", backup, *options)
-            assert (ran.code, ran.out, "use --all" in ran.err) == (0, "0 keys merged\n", False)
-            assert f"sadik --node n1:80 import {backup} --from-bucket 0\n" in ran.err
+            result = sadik(step, nodes, "restore", backup, *options)
+            assert (result.code, result.out, "use --all" in result.err) == (0, "0 keys merged\n", False)
+            assert f"sadik --node n1:80 import {backup} --from-bucket 0\n" in result.err
             assert step(client.pipeline([["DBSIZE"], ["EXISTS", *KEYS]])) == [1, 0]
 
 
-def test_keys_with_later_writes_are_counted_apart(step, tmp_path):
+def test_keys_with_later_writes_are_counted_separately(step, tmp_path):
     with cluster(step, 5, 1) as nodes:
-        client = backed_up(step, nodes, backup := str(tmp_path))
+        client = fill_and_back_up(step, nodes, backup := str(tmp_path))
         step(done(client, [["DEL", *KEYS[:10], "hash"], ["SET", KEYS[10], "later"], ["INCR", "counter"]]))
         counts = json.loads(sadik(step, nodes, "restore", backup, "--all", "--json").out)
         assert (counts["keys"], counts["newer"]) == (len(KEYS) - 13, 13)
 
 
-def test_elements_tombstones_and_expired_keys_are_no_keys(step, tmp_path):
+def test_elements_tombstones_and_expired_keys_are_not_counted_as_keys(step, tmp_path):
     with cluster(step, 3, 1) as old:
-        backed_up(step, old, backup := str(tmp_path))
+        fill_and_back_up(step, old, backup := str(tmp_path))
     with cluster(step, 4, 2) as new:
         step(new.pass_s(1))
         assert sadik(step, new, "restore", backup) == (0, f"{len(KEYS)} keys merged\n", "")
@@ -67,10 +67,10 @@ def test_elements_tombstones_and_expired_keys_are_no_keys(step, tmp_path):
         assert step(step(client_of(new, "n2", "0"))("DBSIZE")) == len(KEYS)
 
 
-def test_hints_and_answers_of_older_nodes_are_not_taken_for_keys():
-    counts, answer = RestoreCounts(), {"keys": 9, "hidden": 2, "refused": 1, "reasons": []}
-    counts.add(answer | {"live": 3}, is_hinted=False)
-    counts.add(answer | {"live": 3}, is_hinted=True)
+def test_hints_and_responses_of_older_nodes_are_not_counted_as_keys():
+    counts, response = RestoreCounts(), {"keys": 9, "hidden": 2, "refused": 1, "reasons": []}
+    counts.add(response | {"live": 3}, is_hinted=False)
+    counts.add(response | {"live": 3}, is_hinted=True)
     assert counts.summary() == "3 keys and 6 hinted writes merged"
-    counts.add(answer, is_hinted=False)
+    counts.add(response, is_hinted=False)
     assert counts.summary() == "18 records merged"

@@ -1,4 +1,4 @@
-"""A backup's directory: which one is one, and names of nodes that lead nowhere else."""
+"""How a backup directory is recognized, and that node names cannot escape from it."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ RECORD = BackupRecord(FORMAT, "sadik", "0" * 32, 5, [COPY], ["n2"])
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=20))
 def test_directory_of_any_node_is_inside_the_backup(node: str) -> None:
-    """The names come from a cluster that may be anybody's."""
+    """Node names come from a cluster that may be untrusted."""
     name = directory_of(node)
     assert Path("/backup", name).resolve().parent == Path("/backup")
     assert "\0" not in name
 
 
-def test_record_is_read_as_it_was_written(tmp_path: Path) -> None:
-    """Also after an editor on Windows has been at it."""
+def test_backup_record_round_trips(tmp_path: Path) -> None:
+    """Also after a Windows editor has added a BOM and CRLF line endings."""
     RECORD.write(FILES, str(tmp_path))
     assert read_record(FILES, str(tmp_path)) == RECORD
     path = tmp_path / "BACKUP"
@@ -59,26 +59,28 @@ def test_record_is_read_as_it_was_written(tmp_path: Path) -> None:
         ({"nodes": [{"node": "n1", "directory": "n1", "manifests": {"log": "0"}}]}, "'n1' is invalid"),
     ],
 )
-def test_bad_record_is_refused_by_name(tmp_path: Path, change: dict[str, object], reason: str) -> None:
+def test_invalid_backup_record_is_refused_with_a_reason(
+    tmp_path: Path, change: dict[str, object], reason: str
+) -> None:
     (tmp_path / "BACKUP").write_bytes(msgspec.json.encode(msgspec.to_builtins(RECORD) | change))
     with pytest.raises(WrongFormat, match=reason):
         read_record(FILES, str(tmp_path))
 
 
-def test_what_is_no_backup_says_what_one_has(tmp_path: Path) -> None:
+def test_error_for_a_non_backup_directory_says_what_is_expected(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="not a finished backup: it has no file BACKUP"):
         read_record(FILES, str(tmp_path))
     with pytest.raises(WrongFormat, match="not a finished backup or a data directory"):
         copies_in(FILES, str(tmp_path))
 
 
-def test_packed_files_are_told_from_no_backup(tmp_path: Path) -> None:
+def test_gzipped_backup_files_get_a_specific_error(tmp_path: Path) -> None:
     (tmp_path / "BACKUP.gz").touch()
     with pytest.raises(WrongFormat, match="are compressed with gzip"):
         copies_in(FILES, str(tmp_path))
 
 
-def test_directory_of_a_node_at_work_is_not_read(tmp_path: Path) -> None:
+def test_data_directory_of_a_running_node_or_another_engine_is_refused(tmp_path: Path) -> None:
     (tmp_path / "BIRTH").write_text('{"engine": "log"}')
     assert copies_in(FILES, str(tmp_path)) == [str(tmp_path)]
     lock = FILES.lock(f"{tmp_path}/LOCK")
@@ -90,7 +92,7 @@ def test_directory_of_a_node_at_work_is_not_read(tmp_path: Path) -> None:
         copies_in(FILES, str(tmp_path))
 
 
-def test_manifest_is_that_of_the_backup_or_told_apart(tmp_path: Path) -> None:
+def test_missing_or_foreign_manifest_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "n1" / "log" / "MANIFEST"
     assert check_manifest(FILES, str(tmp_path), COPY, "log") == "it is missing"
     path.parent.mkdir(parents=True)
@@ -100,7 +102,7 @@ def test_manifest_is_that_of_the_backup_or_told_apart(tmp_path: Path) -> None:
     assert check_manifest(FILES, str(tmp_path), COPY, "log") == "it does not belong to this backup"
 
 
-def test_backup_is_written_where_nothing_is(tmp_path: Path) -> None:
+def test_only_a_missing_or_empty_directory_counts_as_empty(tmp_path: Path) -> None:
     assert is_empty(FILES, str(tmp_path))
     assert is_empty(FILES, f"{tmp_path}/new")
     (tmp_path / "file").write_text("")
@@ -109,7 +111,9 @@ def test_backup_is_written_where_nothing_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fields", [{"began_ms": 1 << 63}, {"began_ms": -1}, {"nodes": [COPY, COPY]}])
-def test_an_inflated_record_is_damaged(tmp_path: Path, fields: dict[str, object]) -> None:
+def test_record_with_an_impossible_time_or_duplicate_nodes_is_damaged(
+    tmp_path: Path, fields: dict[str, object]
+) -> None:
     msgspec.structs.replace(RECORD, **fields).write(FILES, str(tmp_path))
     with pytest.raises(WrongFormat, match="BACKUP is damaged"):
         read_record(FILES, str(tmp_path))

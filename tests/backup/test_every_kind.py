@@ -1,7 +1,7 @@
-"""``sadik backup`` and ``sadik restore`` bring every kind of record back, in each kind of bucket.
+"""``sadik backup`` and ``sadik restore`` preserve every kind of record, in each kind of bucket.
 
-Both commands run whole, so the buckets get their properties as they do for an operator. The new cluster must
-read as the old one, and must go on from there as the old one does.
+Both commands run end to end, so the buckets get their properties as they do for an operator. The new cluster
+must return the same reads as the old one, and must behave the same under further writes.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def test_every_kind_of_record_comes_back_in_each_kind_of_bucket(seed: int) -> No
     check_restore_of_every_kind(seed)
 
 
-def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
-    """Its keys move to nodes whose files are held already."""
+def test_bucket_converted_between_two_checkpoints_is_backed_up_completely() -> None:
+    """Its keys move to nodes that have already taken their checkpoint."""
     keys = [f"key{number}" for number in range(40)]
     with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step:
         with cluster(step, 5, 1) as old:
@@ -63,12 +63,16 @@ def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
     ("first", "second"),
     [({}, {"together": True}), ({}, {"consistent": True}), ({"consistent": True}, {"consistent": False})],
 )
-def test_a_backup_from_before_a_conversion_brings_lost_keys_back(first: dict, second: dict) -> None:
+def test_backup_from_before_a_conversion_restores_lost_keys(first: dict, second: dict) -> None:
     async def lose_all_but_one_key(nodes: Nodes) -> None:
         await nodes.pass_s(1)
         for node in map(nodes.node, nodes.names):
             node.store.remove(
-                [one for one in node.engine.scan(b"", b"\xff" * 16, 9999) if b"empty" not in one.name]
+                [
+                    record
+                    for record in node.engine.scan(b"", b"\xff" * 16, 9999)
+                    if b"empty" not in record.name
+                ]
             )
 
     with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step, cluster(step, 4, 1) as nodes:
@@ -79,28 +83,28 @@ def test_a_backup_from_before_a_conversion_brings_lost_keys_back(first: dict, se
         step(lose_all_but_one_key(nodes))
         assert not isinstance(step(set_properties(client, **second)), Error)
         assert step(client("KEYS", "*")) == ["empty"]
-        ran = sadik(step, nodes, "restore", "--all", directory)
-        assert (ran.code, step(contents(client))) == (0, before), ran.err
+        result = sadik(step, nodes, "restore", "--all", directory)
+        assert (result.code, step(contents(client))) == (0, before), result.err
 
 
 @pytest.mark.parametrize("end", ["stop", "kill", "power cut"])
-def test_the_backup_of_a_node_that_has_crashed_is_sound(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_of_a_node_that_has_crashed_is_intact(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The segment that took its last writes has no footer, and may have a torn end.
 
     Compaction soon rewrites it, unless a backup comes first.
     """
     monkeypatch.setattr(Compactor, "next_job", lambda self, busy: None)
     with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step, cluster(step, 1, 1) as nodes:
-        for life in range(3):
-            writes = [["SET", f"{life} {number}", "v" * 500] for number in range(20)]
+        for incarnation in range(3):
+            writes = [["SET", f"{incarnation} {number}", "v" * 500] for number in range(20)]
             assert step(step(client_of(nodes, "n1", "0")).pipeline(writes)) == [OK] * 20
-            step(end_and_start(nodes, end, random.Random(life)))
+            step(stop_and_restart(nodes, end, random.Random(incarnation)))
         assert sadik(step, nodes, "backup", directory).code == 0
         ran = sadik(step, nodes, "verify", directory)
         assert (ran.code, "nothing is damaged" in ran.out) == (0, True), ran.out
 
 
-async def end_and_start(nodes: Nodes, end: str, rng: random.Random) -> None:
+async def stop_and_restart(nodes: Nodes, end: str, rng: random.Random) -> None:
     if end == "stop":
         await nodes.stop("n1")
     else:

@@ -1,4 +1,5 @@
-"""``sadik import`` of a backup undoes later writes, deletes and flushes, and keeps all that a key holds."""
+"""``sadik import`` of a backup undoes later writes, deletes and flushes, and preserves each key's full
+state."""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ def step():
         yield step
 
 
-def imported(step, nodes, backup, *options):
+def run_import(step, nodes, backup, *options):
     with patch.object(SystemClock, "wall_ms", staticmethod(nodes.lives["n1"].clock.wall_ms)):
         return sadik(step, nodes, "import", str(backup), "--from-bucket", *options)
 
@@ -49,7 +50,7 @@ async def deploy_badly(nodes, bucket, keys):
         *(pytest.param(name, 4, marks=pytest.mark.torture) for name in KINDS),
     ],
 )
-def test_every_kind_of_record_comes_back_after_a_bad_deployment_or_a_flush(step, tmp_path, bucket, size):
+def test_import_undoes_a_bad_deployment_or_a_flush_for_every_kind_of_record(step, tmp_path, bucket, size):
     with cluster(step, size, size) as nodes:
         keys = step(fill(nodes, random.Random(size), bucket, has_large=True))
         client = step(client_of(nodes, "n1", bucket))
@@ -67,12 +68,12 @@ def test_every_kind_of_record_comes_back_after_a_bad_deployment_or_a_flush(step,
         assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
         for mistake in (deploy_badly(nodes, bucket, keys), client("FLUSHDB")):
             step(mistake)
-            ran = imported(step, nodes, tmp_path, bucket)
-            assert (ran.code, ran.out) == (0, f"{len(before['KEYS'])} keys written\n"), ran.err
+            result = run_import(step, nodes, tmp_path, bucket)
+            assert (result.code, result.out) == (0, f"{len(before['KEYS'])} keys written\n"), result.err
             assert read() == before
 
 
-def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
+def test_import_with_a_pattern_a_target_bucket_and_a_dry_run(step, tmp_path):
     with cluster(step, 1, 1) as nodes:
         client, copy = (step(client_of(nodes, "n1", name)) for name in ("carts", "copy"))
         writes = [["SET", key, "old"] for key in ("ann:1", "ann:2", "bob:1")]
@@ -81,28 +82,28 @@ def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
         step(done(client, [["MSET", "ann:1", "new", "bob:1", "new", "ann:3", "new"]]))
         step(nodes.pass_s(1))
         with patch.object(progress, "LINE_INTERVAL_NS", 0):
-            ran = imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--dry-run")
-        assert ran.out.startswith("2 keys would be written, such as ann:")
-        assert ("checking: " in ran.err, "1 key had expired" in ran.err) == (True, True)
-        assert imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--bucket", "copy").code == 0
+            result = run_import(step, nodes, tmp_path, "carts", "--match", "ann:*", "--dry-run")
+        assert result.out.startswith("2 keys would be written, such as ann:")
+        assert ("checking: " in result.err, "1 key had expired" in result.err) == (True, True)
+        assert run_import(step, nodes, tmp_path, "carts", "--match", "ann:*", "--bucket", "copy").code == 0
         assert (sorted(step(copy("KEYS", "*"))), step(client("GET", "ann:1"))) == (["ann:1", "ann:2"], "new")
         assert (
-            json.loads(imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--json").out)["keys"]
+            json.loads(run_import(step, nodes, tmp_path, "carts", "--match", "ann:*", "--json").out)["keys"]
             == 2
         )
         assert step(client("MGET", "ann:1", "ann:3", "bob:1")) == ["old", "new", "new"]
-        assert "has no such key" in imported(step, nodes, tmp_path, "carts", "--match", "eve").err
+        assert "has no such key" in run_import(step, nodes, tmp_path, "carts", "--match", "eve").err
         for words, cause in (
             ([tmp_path], "needs --from-bucket; available: carts"),
             ([tmp_path, "--from-bucket", "cart"], "has no bucket cart; available: carts"),
             ([tmp_path / "BACKUP", "--match", "a"], "apply only to a backup"),
         ):
-            ran = sadik(step, nodes, "import", *map(str, words))
-            assert (ran.code, cause in ran.err) == (2, True)
+            result = sadik(step, nodes, "import", *map(str, words))
+            assert (result.code, cause in result.err) == (2, True)
 
 
 @pytest.mark.parametrize("is_converting", [False, True])
-def test_replicas_that_differ_and_hints_are_merged(step, tmp_path, is_converting):
+def test_divergent_replicas_and_hints_are_merged(step, tmp_path, is_converting):
     """One replica has missed a flush and a delete, and some writes exist only as hints."""
     backup, keys = tmp_path / "backup", [f"key{number}" for number in range(40)]
     with cluster(step, 5, 1) as nodes:
@@ -129,13 +130,15 @@ def test_replicas_that_differ_and_hints_are_merged(step, tmp_path, is_converting
     (backup / "BACKUP").write_text(json.dumps(record))
     with cluster(step, 1, 2) as restored:
         assert sadik(step, restored, "restore", str(backup)).code == 0
-        assert imported(step, restored, backup, "b", "--bucket", "copy").code == 0
-        merged, copy = (step(ask(restored, "n1", "GET", f"/v1/lines/{one}")).body for one in ("b", "copy"))
+        assert run_import(step, restored, backup, "b", "--bucket", "copy").code == 0
+        merged, copy = (
+            step(ask(restored, "n1", "GET", f"/v1/lines/{bucket}")).body for bucket in ("b", "copy")
+        )
     assert sorted(copy.replace(b'"copy"', b'"b"').splitlines()) == sorted(merged.splitlines())
     assert (b"flushed" in copy, b"newkey" in copy, b'["b","c"]' in copy) == (False, True, True)
 
 
-def test_a_removed_bucket_gets_its_properties_and_a_damaged_backup_needs_force(step, tmp_path):
+def test_import_recreates_bucket_properties_and_a_damaged_backup_needs_force(step, tmp_path):
     with cluster(step, 1, 1) as nodes:
         client = step(client_of(nodes, "n1", "locks"))
         assert step(send(nodes, "n1", "PATCH", "/v1/buckets/locks", {"consistent": True})).status == 200
@@ -146,23 +149,23 @@ def test_a_removed_bucket_gets_its_properties_and_a_damaged_backup_needs_force(s
         assert step(ask(nodes, "n1", "DELETE", "/v1/buckets/locks")).status == 204
         for path in tmp_path.rglob("*.segment"):
             path.write_bytes(path.read_bytes().replace(b"to be damaged", b"it is damaged"))
-        ran = imported(step, nodes, tmp_path, "locks")
-        assert (ran.code, "nothing was written" in ran.err, step(client("DBSIZE"))) == (1, True, 0)
-        assert imported(step, nodes, tmp_path, "locks", "--force")[:2] == (1, "1 key written\n")
+        result = run_import(step, nodes, tmp_path, "locks")
+        assert (result.code, "nothing was written" in result.err, step(client("DBSIZE"))) == (1, True, 0)
+        assert run_import(step, nodes, tmp_path, "locks", "--force")[:2] == (1, "1 key written\n")
         assert step(client("GET", "lock")) == "held"
         assert step(ask(nodes, "n1", "GET", "/v1/buckets/locks")).json()["consistent"]
 
 
-def test_patterns_add_up_and_dropped_siblings_are_reported(step, tmp_path):
+def test_patterns_are_combined_and_dropped_siblings_are_reported(step, tmp_path):
     with cluster(step, 3, 1) as nodes:
         step(fill(nodes, random.Random(1), "plain", has_large=False))
         assert step(send(nodes, "n1", "PATCH", "/v1/buckets/strong", {"consistent": True})).status == 200
         assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
         options = ("plain", "--bucket", "strong", "--match", "page", "--match", "*stream")
-        for more in (["--dry-run"], []):
-            ran = imported(step, nodes, tmp_path, *options, *more)
-            assert (ran.code, ran.out.split()[:2]) == (0, ["2", "keys"])
-            assert "1 sibling left out, because a strongly consistent bucket" in ran.err
+        for extra_options in (["--dry-run"], []):
+            result = run_import(step, nodes, tmp_path, *options, *extra_options)
+            assert (result.code, result.out.split()[:2]) == (0, ["2", "keys"])
+            assert "1 sibling left out, because a strongly consistent bucket" in result.err
 
 
 def test_a_dry_run_warns_of_memory_and_quotas(step, tmp_path):
@@ -170,10 +173,10 @@ def test_a_dry_run_warns_of_memory_and_quotas(step, tmp_path):
         client = step(client_of(nodes, "n1", "b"))
         step(done(client, [["HSET", "h", number, "x" * 1000] for number in range(100)]))
         assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
-        assert imported(step, nodes, tmp_path, "b", "--dry-run").err == ""
+        assert run_import(step, nodes, tmp_path, "b", "--dry-run").err == ""
         assert step(send(nodes, "n1", "PATCH", "/v1/buckets/c", {"bytes_max": 50_000})).status == 200
-        ran = imported(step, nodes, tmp_path, "b", "--dry-run", "--bucket", "c")
-        assert "if all keys are new, bucket c would hold about 1" in ran.err
+        result = run_import(step, nodes, tmp_path, "b", "--dry-run", "--bucket", "c")
+        assert "if all keys are new, bucket c would hold about 1" in result.err
 
 
 @pytest.mark.parametrize("kept_bytes", [1 << 20, 500])
@@ -191,7 +194,7 @@ def test_lists_and_streams_are_sent_in_their_order(step, tmp_path, kept_bytes):
             patch.object(key_writer, "post_lines", record),
             patch.object(bucket_keys, "_SORTED_BYTES_MAX", kept_bytes),
         ):
-            assert imported(step, nodes, tmp_path, "b").code == 0
+            assert run_import(step, nodes, tmp_path, "b").code == 0
     for kind in ("list", "stream"):
         positions = [position for line in sent for position in line.get(kind, ())]
         assert len(positions) >= 1500

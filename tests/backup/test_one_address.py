@@ -20,10 +20,10 @@ from tests.network import ScriptedLoop
 KEYS = [f"key{number}" for number in range(60)]
 
 
-def balanced(step, nodes, *arguments):
+def run_behind_balancer(step, nodes, *arguments):
     """Run a command behind a load balancer."""
     for name in nodes.lives:
-        # A node of these tests serves backups from its first HTTP request on.
+        # In these tests, a node serves backup requests only after its first HTTP request.
         step(ask(nodes, name, "GET", "/health"))
     return sadik(step, nodes, *arguments, balancer=partial(random.Random(1).choice, [*nodes.lives]))
 
@@ -37,39 +37,39 @@ def test_backup_and_restore_need_only_a_load_balancer(tmp_path):
                 step(old.wait_until(old.is_settled, "the data has moved", within_s=60))
                 client = step(client_of(old, "n1", bucket))
                 assert step(client.pipeline([["SET", key, key] for key in KEYS])) == [OK] * len(KEYS)
-            ran = balanced(step, old, "backup", backup, "--json")
-            assert (ran.code, json.loads(ran.out)["nodes"]) == (0, old.names)
+            result = run_behind_balancer(step, old, "backup", backup, "--json")
+            assert (result.code, json.loads(result.out)["nodes"]) == (0, old.names)
             for name in old.names:
                 assert json.loads((tmp_path / "backup" / name / "BIRTH").read_text())["node_id"] == name
                 assert not any(segment.holders for segment in old.node(name).engine._log.segments.values())
         with cluster(step, 4, 2) as new:
-            assert balanced(step, new, "restore", backup)[::2] == (0, "")
+            assert run_behind_balancer(step, new, "restore", backup)[::2] == (0, "")
             for bucket, wanted in properties.items():
                 assert step(step(client_of(new, "n2", bucket))("MGET", *KEYS)) == KEYS
                 assert wanted.items() <= step(ask(new, "n3", "GET", f"/v1/buckets/{bucket}")).json().items()
             # Each node has noted the first restore, whichever one the balancer picked.
             for name in new.names:
-                assert any(one.startswith(b"restored:") for one, _ in new.node(name).engine.system_items())
+                assert any(key.startswith(b"restored:") for key, _ in new.node(name).engine.system_items())
 
 
-def test_only_members_of_this_version_are_reached(tmp_path):
+def test_backup_relays_only_to_members_that_support_it(tmp_path):
     with in_steps(ScriptedLoop) as step, cluster(step, 3, 1) as nodes:
         for process in ("n9", "127.0.0.1:7001"):
-            answer = step(send(nodes, "n1", "POST", "/v1/checkpoints", {"of": "log", "process": process}))
-            assert (answer.status, "is not a member" in answer.json()["detail"]) == (400, True)
+            response = step(send(nodes, "n1", "POST", "/v1/checkpoints", {"of": "log", "process": process}))
+            assert (response.status, "is not a member" in response.json()["detail"]) == (400, True)
         step(nodes.kill("n3"))
-        ran = balanced(step, nodes, "backup", str(tmp_path / "one"), "--json")
-        assert (ran.code, json.loads(ran.out)["missing"]) == (0, ["n3"])
+        result = run_behind_balancer(step, nodes, "backup", str(tmp_path / "one"), "--json")
+        assert (result.code, json.loads(result.out)["missing"]) == (0, ["n3"])
         with patch.dict(nodes.node("n2").peers._served_kinds) as served:
             del served[Kind.BACKUP]
-            ran = sadik(step, nodes, "backup", str(tmp_path / "two"), balancer=lambda: "n1")
-        assert (ran.code, (tmp_path / "two").exists()) == (1, False)
-        assert "node n2 does not support backup requests" in ran.err
-        assert "because n1:80 cannot be reached" in ran.err
+            result = sadik(step, nodes, "backup", str(tmp_path / "two"), balancer=lambda: "n1")
+        assert (result.code, (tmp_path / "two").exists()) == (1, False)
+        assert "node n2 does not support backup requests" in result.err
+        assert "because n1:80 cannot be reached" in result.err
 
 
-def test_an_address_at_which_another_node_answers_is_not_used():
-    """A node that advertises 127.0.0.1 may have the port that the operator has forwarded to another one."""
+def test_address_at_which_another_node_answers_is_not_used():
+    """A node may advertise 127.0.0.1 with a port that the operator has forwarded to a different node."""
 
     class Forwarded:
         address = "127.0.0.1:7380"

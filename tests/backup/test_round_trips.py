@@ -1,9 +1,9 @@
-"""Backups of random clusters, merged into an empty one of another size, read as the first did.
+"""The backup of a random cluster, restored into an empty cluster of another size, returns the same reads.
 
-Some nodes were cut off when keys were written, deleted and flushed. So a key's last version is in the data of
-some nodes or in the hints of others, and other nodes have older versions. In every second
-backup the first node is behind, and the hints for it have expired. One bucket is exact, and its replicas lag
-in the same way.
+Some nodes are isolated while keys are written, deleted and flushed. So a key's latest version is in the data
+of some nodes or in the hints of others, while other nodes have older versions. In every second backup the
+first node is stale, and the hints for it have expired. One bucket is strongly consistent, and its replicas
+lag in the same way.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from tests.backup.stories import restoring_at
 from tests.node.cluster import DIRECTORY, Cluster, NodeClient, run
 from tests.node.histories import ELEMENTS, KEYS, random_write
 
-EXACT = b"3"
-BUCKETS = (b"0", b"1", b"2", EXACT)
-Answers = dict[bytes, list[bytes]]
+STRONG_BUCKET = b"3"
+BUCKETS = (b"0", b"1", b"2", STRONG_BUCKET)
+Replies = dict[bytes, list[bytes]]
 
 
 async def client_of(cluster: Cluster, name: str, bucket: bytes) -> NodeClient:
@@ -33,78 +33,80 @@ async def client_of(cluster: Cluster, name: str, bucket: bytes) -> NodeClient:
     return client
 
 
-async def answers(cluster: Cluster, name: str) -> Answers:
-    """All that a client reads of each bucket through one node."""
-    found: Answers = {}
+async def read_everything(cluster: Cluster, name: str) -> Replies:
+    """Return the replies to a fixed set of reads of each bucket through one node."""
+    found: Replies = {}
     for bucket in BUCKETS:
         client = await client_of(cluster, name, bucket)
-        questions = [
+        requests = [
             [word, key]
             for key in KEYS
             for word in (b"TYPE", b"GET", b"PEXPIRETIME", b"EXISTS", b"SCARD", b"HLEN", b"ZCARD", b"SMEMBERS")
         ]
-        questions += [
-            [word, key, *ELEMENTS] for key in KEYS for word in (b"SMISMEMBER", b"HMGET", b"ZMSCORE")
-        ]
-        found[bucket] = [await client.call(*words) for words in questions]
+        requests += [[word, key, *ELEMENTS] for key in KEYS for word in (b"SMISMEMBER", b"HMGET", b"ZMSCORE")]
+        found[bucket] = [await client.call(*words) for words in requests]
         found[bucket].append(b" ".join(sorted((await client.call(b"KEYS", b"*")).split(b"\r\n"))))
     return found
 
 
-async def change(cluster: Cluster, rng: random.Random, there: list[str], count: int) -> None:
-    """Random changes in all buckets, through some nodes."""
+async def write_randomly(cluster: Cluster, rng: random.Random, reachable: list[str], count: int) -> None:
+    """Make random changes in all buckets, through the reachable nodes."""
     for _ in range(count):
-        client = await client_of(cluster, rng.choice(there), rng.choice(BUCKETS))
+        client = await client_of(cluster, rng.choice(reachable), rng.choice(BUCKETS))
         await client.call(*([b"FLUSHDB"] if rng.random() < 0.08 else random_write(rng)))
         await cluster.pass_s(0.002)
 
 
-async def change_exact(cluster: Cluster, rng: random.Random, there: list[str]) -> None:
-    """Random changes in the exact bucket, once the nodes that are there have elected its owners."""
+async def write_strong_bucket(cluster: Cluster, rng: random.Random, reachable: list[str]) -> None:
+    """Make random changes in the strongly consistent bucket, once the reachable nodes have elected
+    leaders."""
     await cluster.pass_s(4)
     for _ in range(rng.randint(5, 20)):
-        client = await client_of(cluster, rng.choice(there), EXACT)
+        client = await client_of(cluster, rng.choice(reachable), STRONG_BUCKET)
         assert not (await client.call(*random_write(rng))).startswith(b"-UNAVAILABLE")
 
 
 async def fill(cluster: Cluster, rng: random.Random, is_first_behind: bool) -> str:
-    """Random changes, some with a node cut off; returns a node that knows all."""
+    """Make random changes, some while a node is isolated. Return a node that has seen all of them."""
     for bucket in BUCKETS[1:-1]:
         properties = BucketProperties(n=rng.choice((2, 3, 4)), lww=rng.random() < 0.3)
         await cluster.node("n1").bucket_changes.set_properties(bucket, properties)
     await cluster.wait_until(cluster.is_settled, within_s=60)
-    exact = BucketProperties(consistent=True, tags=rng.random() < 0.3)
-    await cluster.node("n1").bucket_changes.set_properties(EXACT, exact)
-    there = list(cluster.names)
-    await change_exact(cluster, rng, there)
+    strong_properties = BucketProperties(consistent=True, tags=rng.random() < 0.3)
+    await cluster.node("n1").bucket_changes.set_properties(STRONG_BUCKET, strong_properties)
+    reachable = list(cluster.names)
+    await write_strong_bucket(cluster, rng, reachable)
     for _ in range(rng.randint(1, 4)):
         if rng.random() < 0.5 and len(cluster.names) > 2:
             await cluster.heal()
             absent = rng.choice(cluster.names)
-            there = [name for name in cluster.names if name != absent]
+            reachable = [name for name in cluster.names if name != absent]
             await cluster.isolate(absent)
-        await change_exact(cluster, rng, there)
-        await change(cluster, rng, there, rng.randint(1, 12))
+        await write_strong_bucket(cluster, rng, reachable)
+        await write_randomly(cluster, rng, reachable, rng.randint(1, 12))
     if is_first_behind:
         await cluster.heal()
-        first, *there = cluster.names
-        client = await client_of(cluster, rng.choice(there), rng.choice(BUCKETS[:-1]))
+        first, *reachable = cluster.names
+        client = await client_of(cluster, rng.choice(reachable), rng.choice(BUCKETS[:-1]))
         for number in range(8):
             assert await client.call(b"SET", b"flushed-%d" % number, b"v") == b"+OK\r\n"
         await cluster.wait_until(cluster.no_hints, "all hints are delivered")
         await cluster.isolate(first)
         assert await client.call(b"FLUSHDB") == b"+OK\r\n"
-        await change_exact(cluster, rng, there)
-        await change(cluster, rng, there, 12)
+        await write_strong_bucket(cluster, rng, reachable)
+        await write_randomly(cluster, rng, reachable, 12)
     # Some keys have expired by then.
     await cluster.pass_s(0.3)
-    return rng.choice(there)
+    return rng.choice(reachable)
 
 
 def packets(
     disks: list[SimFiles], rng: random.Random, has_hints: bool
 ) -> tuple[BucketRegistry, Iterator[bytes], list[bytes]]:
-    """The buckets of a backup, its plain packets and its exact ones, as ``sadik restore`` sends them."""
+    """Return a backup's buckets and its packets, as ``sadik restore`` sends them.
+
+    The eventually consistent packets come first, and then the strongly consistent ones.
+    """
     data, hints = (
         [LogEngine.open(f"{DIRECTORY}/{log}", files=disk, reserve_bytes=0) for disk in disks] for log in LOGS
     )
@@ -113,40 +115,40 @@ def packets(
     if has_hints:
         found += [packet for engine in hints for _, packet in hinted_packets(engine, merged)]
     assert not merged.unreadable
-    # Several are under way at once, and some are sent again.
+    # Several packets are in flight at once, and some are retransmitted.
     found += rng.choices(found, k=2) if found else []
     rng.shuffle(found)
-    exact = [packet for _, packet in merged.strong.packets()]
+    strong_packets = [packet for _, packet in merged.strong.packets()]
     assert not merged.strong.gaps
-    return merged.buckets, iter(found), exact * rng.randint(1, 2)
+    return merged.buckets, iter(found), strong_packets * rng.randint(1, 2)
 
 
-async def story(seed: int) -> None:
+async def scenario(seed: int) -> None:
     rng = random.Random(seed)
     is_first_behind = seed % 2 == 1
     async with Cluster(
         rng.choice((3, 4) if is_first_behind else (1, 3, 4)), engine="log", seed=seed
     ) as cluster:
         name = await fill(cluster, rng, is_first_behind)
-        before = await answers(cluster, name)
+        before = await read_everything(cluster, name)
         disks = [life.disk.fork() for life in cluster.lives.values()]
         await cluster.heal()
     for disk in disks:
         disk.kill()
-    buckets, sent, exact = packets(disks, rng, has_hints=not is_first_behind)
+    buckets, eventual_packets, strong_packets = packets(disks, rng, has_hints=not is_first_behind)
     async with Cluster(rng.choice((1, 2, 3, 5)), partitions=rng.choice((4, 64)), seed=seed + 1) as other:
         for bucket in buckets.names():
             properties = buckets.get(bucket).properties
             await other.node("n1").bucket_changes.set_properties(bucket, properties)
             await other.wait_until(other.is_settled, within_s=60)
-        for packet in sent:
-            told = await restoring_at(other, rng.choice(other.names)).merge(packet)
-            assert told["refused"] == 0, told
-        for packet in exact:
-            told = await restoring_at(other, rng.choice(other.names)).write_strong(packet)
-            assert (told["refused"], told["kept"]) == (0, 0), told
+        for packet in eventual_packets:
+            counts = await restoring_at(other, rng.choice(other.names)).merge(packet)
+            assert counts["refused"] == 0, counts
+        for packet in strong_packets:
+            counts = await restoring_at(other, rng.choice(other.names)).write_strong(packet)
+            assert (counts["refused"], counts["kept"]) == (0, 0), counts
         for name in other.names:
-            after = await answers(other, name)
+            after = await read_everything(other, name)
             assert after == before, [
                 (bucket, *pair)
                 for bucket in BUCKETS
@@ -160,4 +162,4 @@ async def story(seed: int) -> None:
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
 def test_a_restored_cluster_reads_as_the_one_that_was_backed_up(seed: int) -> None:
-    run(story(seed))
+    run(scenario(seed))

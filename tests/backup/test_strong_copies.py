@@ -1,4 +1,4 @@
-"""Each partition of an exact bucket comes from its newest sound copy, and a missing one is named."""
+"""Each strongly consistent partition is restored from its newest intact copy, or reported as missing."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def values_of(merged: Merged) -> dict[bytes, bytes]:
 
 
 def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
-    """The disks of three replicas, of which the last lags; and the partition of their keys."""
+    """Return the disks of three replicas, of which the last lags, and the partition of their keys."""
 
     async def scenario() -> tuple[list[SimFiles], int]:
         async with exact_cluster(3, engine="log") as cluster:
@@ -63,7 +63,7 @@ def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
                 bucket_at(cluster, name).hard_state.downgrade([partition], condition)
                 bucket_at(cluster, name).hard_state.save()
             for name in cluster.names:
-                # As in a backup, the manifest vouches for all records. So damage is no torn end of the log.
+                # As in a backup, the manifest covers all records, so damage is not mistaken for a torn tail.
                 checkpoint = cluster.node(name).engine.checkpoint()
                 while not checkpoint.is_durable:
                     cluster.node(name).engine.sync()
@@ -72,15 +72,15 @@ def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
     return run(scenario())
 
 
-def spoil(disk: SimFiles, text: bytes, before: int = 0, segment: int = 0) -> None:
-    """Overwrite the last place of a text in a segment of the log, and some bytes before it."""
+def corrupt(disk: SimFiles, text: bytes, before: int = 0, segment: int = 0) -> None:
+    """Overwrite the last occurrence of a text in a log segment, and ``before`` bytes that precede it."""
     name = sorted(name for name in disk.names(f"{DIRECTORY}/log") if name.endswith(".segment"))[segment]
     file = disk.open(f"{DIRECTORY}/log/{name}", write=True)
     file.write_at(b"?" * (before + len(text)), file.read_at(file.size(), 0).rindex(text) - before)
     file.close()
 
 
-def test_a_replica_that_lags_brings_nothing_back() -> None:
+def test_lagging_replica_does_not_resurrect_old_data() -> None:
     disks, _ = disks_with()
     for order in permutations(disks):
         merged = merged_of(disk.fork() for disk in order)
@@ -99,7 +99,7 @@ def test_a_replica_that_lags_brings_nothing_back() -> None:
         ({"n1": INCOMPLETE, "n2": INCOMPLETE, "n3": INCOMPLETE}, {}, LEFT_OUT),
     ],
 )
-def test_copies_that_are_not_sound(
+def test_choice_among_mixed_unverified_and_incomplete_copies(
     conditions: dict[str, int], values: dict[bytes, bytes], reason: str
 ) -> None:
     disks, partition = disks_with(**conditions)
@@ -110,9 +110,9 @@ def test_copies_that_are_not_sound(
 
 @pytest.mark.parametrize("before", [0, 150])
 def test_a_damaged_record_comes_from_a_copy_at_the_same_position(before: int) -> None:
-    """With bytes before the value, the damage also takes the key of the record."""
+    """With ``before`` above 0, the damage also destroys the key of the record."""
     disks, _ = disks_with()
-    spoil(disks[0], NEW[b"{t}from"], before)
+    corrupt(disks[0], NEW[b"{t}from"], before)
     merged = merged_of(disks)
     assert (values_of(merged), merged.strong.gaps, merged.strong.unreadable) == (NEW, [], set())
 
@@ -120,33 +120,37 @@ def test_a_damaged_record_comes_from_a_copy_at_the_same_position(before: int) ->
 def test_a_damaged_record_never_comes_from_an_older_copy() -> None:
     disks, _ = disks_with()
     for disk in disks[:2]:
-        spoil(disk, NEW[b"{t}from"])
+        corrupt(disk, NEW[b"{t}from"])
     merged = merged_of(disks)
     assert values_of(merged) == {b"{t}to": b"three"}
     assert len(merged.strong.unreadable) == 1
 
 
-def test_a_log_with_a_loss_of_unknown_keys_is_not_sound() -> None:
+def test_log_that_lost_unknown_keys_is_reported_as_salvaged() -> None:
     disks, partition = disks_with()
-    spoil(disks[0], b"deleted later", 150)
+    corrupt(disks[0], b"deleted later", 150)
     (gap,) = merged_of(disks[:1]).strong.gaps
     assert (gap.reason, partition in gap.partitions) == (SALVAGED, True)
 
 
-def test_records_and_hints_from_before_the_bucket_was_exact_do_not_come() -> None:
-    """One node has not heard of the change, and its bucket gets a new space in the merge."""
+def test_records_and_hints_from_before_conversion_to_strong_consistency_are_dropped() -> None:
+    """One node has missed the conversion, and its bucket gets a new space in the merge."""
     disks, _ = disks_with()
-    behind, kept = MemoryEngine(), MemoryEngine()
+    stale_engine, hint_engine = MemoryEngine(), MemoryEngine()
     name = digest.address_name(BUCKET, b"stray")
-    item = digest.digest(name), name, versions.event(b"", None, 7, 8, payload=b"plain")
-    behind.put(*item, BucketRegistry(behind).for_write(BUCKET).space)
-    HintStore(kept, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40).add_sets(NodeId("n9"), [item])
-    merged = Merged([behind, LogEngine.open(f"{DIRECTORY}/log", files=disks[0], reserve_bytes=0)])
+    record = digest.digest(name), name, versions.event(b"", None, 7, 8, payload=b"plain")
+    stale_engine.put(*record, BucketRegistry(stale_engine).for_write(BUCKET).space)
+    HintStore(hint_engine, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40).add_sets(NodeId("n9"), [record])
+    merged = Merged([stale_engine, LogEngine.open(f"{DIRECTORY}/log", files=disks[0], reserve_bytes=0)])
     assert merged.buckets.get(BUCKET).is_strong
-    assert (values_of(merged), list(merged.packets()), list(hinted_packets(kept, merged))) == (NEW, [], [])
+    assert (values_of(merged), list(merged.packets()), list(hinted_packets(hint_engine, merged))) == (
+        NEW,
+        [],
+        [],
+    )
 
 
-def test_a_bucket_without_any_copy_is_named() -> None:
+def test_bucket_without_any_copy_is_reported() -> None:
     engine = MemoryEngine()
     BucketRegistry(engine).set_properties(b"locks", BucketProperties(consistent=True), 1)
     assert list(map(str, Merged([engine]).strong.gaps)) == [
@@ -158,33 +162,35 @@ def test_a_bucket_without_any_copy_is_named() -> None:
     )
 
 
-def test_verification_names_a_partition_without_a_sound_copy(tmp_path: Path) -> None:
+def test_verification_reports_a_partition_without_an_intact_copy(tmp_path: Path) -> None:
     (disk, *_), partition = disks_with(n1=INCOMPLETE)
-    place = tmp_path / "backup" / "n1"
+    directory = tmp_path / "backup" / "n1"
     for log in LOGS:
-        (place / log).mkdir(parents=True)
+        (directory / log).mkdir(parents=True)
         for name in disk.names(f"{DIRECTORY}/{log}"):
             file = disk.open(f"{DIRECTORY}/{log}/{name}")
-            (place / log / name).write_bytes(file.read_at(file.size(), 0))
-    shutil.copy(place / "log" / "BIRTH", place)
-    manifests = {log: manifest_digest((place / log / "MANIFEST").read_bytes()) for log in LOGS}
+            (directory / log / name).write_bytes(file.read_at(file.size(), 0))
+    shutil.copy(directory / "log" / "BIRTH", directory)
+    manifests = {log: manifest_digest((directory / log / "MANIFEST").read_bytes()) for log in LOGS}
     BackupRecord(FORMAT, "c", "0" * 32, 5, [NodeCopy("n1", "n1", manifests)]).write(
-        SystemFiles(), str(place.parent)
+        SystemFiles(), str(directory.parent)
     )
-    assert verify(SystemFiles(), str(place.parent), print).gaps == [
+    assert verify(SystemFiles(), str(directory.parent), print).gaps == [
         MissingPartitions(BUCKET, [partition], LEFT_OUT)
     ]
     # The other nodes of its cluster may have the partition.
-    assert verify(SystemFiles(), str(place), print).gaps == []
+    assert verify(SystemFiles(), str(directory), print).gaps == []
 
 
-def test_an_unreadable_record_of_no_known_bucket_makes_its_partition_unsound() -> None:
+def test_unreadable_record_of_an_unknown_bucket_marks_its_partition_as_salvaged() -> None:
     (disk, *_), partition = disks_with()
     engine = LogEngine.open(f"{DIRECTORY}/log", files=disk, reserve_bytes=0)
-    record = next(one for one in engine.scan(b"", b"\xff" * 16, 100) if one.name.endswith(b"{t}from"))
+    record = next(
+        stored for stored in engine.scan(b"", b"\xff" * 16, 100) if stored.name.endswith(b"{t}from")
+    )
     engine.put(record.digest, record.name, b"in no space", 0)
     engine.sync()
-    spoil(disk, b"in no space", segment=-1)
+    corrupt(disk, b"in no space", segment=-1)
     with pytest.raises(CorruptRecord):
         engine.get(record.digest)
     assert Merged([engine]).strong.gaps == [MissingPartitions(BUCKET, [partition], SALVAGED)]

@@ -1,4 +1,4 @@
-"""The package as a library: what it exports, what it does not import, and the face of version sets."""
+"""The package as a library: its exports, the modules that it must not import, and its doctests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_package_loads_no_server_code() -> None:
 
 
 def test_every_exported_name_exists() -> None:
-    """Lazy names are only found wrong when used: so use them."""
+    """Exports are lazy, so a wrong name fails only when it is accessed."""
     for name in sadik.causality.__all__:
         assert getattr(sadik.causality, name) is not None
     assert set(sadik.causality.__all__) <= set(dir(sadik.causality))

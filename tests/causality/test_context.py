@@ -1,4 +1,4 @@
-"""Contexts: bound to address and cluster, bounded, and every damage named."""
+"""Contexts are bound to their key and cluster, are limited in size, and are refused if damaged."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_bytes_are_pinned() -> None:
 def test_decode_inverts_encode(
     entries: list[tuple[int, int]], digest: bytes, hint: int | None, cleared_at: int
 ) -> None:
-    """As bytes (RESP) and as text (HTTP), with or without hint and floor."""
+    """As bytes (RESP) and as text (HTTP), with or without a hint and ``cleared_at``."""
     text = encode_context(entries, digest, KEY, hint=hint, floor=cleared_at)
     assert decode_context(text, digest, KEY) == entries
     assert decode_hint(text) == hint
@@ -60,22 +60,22 @@ def test_decode_inverts_encode(
     assert len(text) <= TEXT_BYTES_MAX
 
 
-def test_no_history_is_the_empty_text() -> None:
-    """ "Empty context means none", on both sides."""
+def test_empty_history_encodes_as_the_empty_string() -> None:
+    """An empty context means no context, in both encoding and decoding."""
     assert encode_context([], DIGEST, KEY) == b""
     assert decode_context(b"", DIGEST, KEY) == []
     assert decode_context("", DIGEST, KEY) == []
 
 
-def test_what_is_flushed_is_told_and_not_covered() -> None:
-    """Whoever has seen it learns why it is gone; a write that hands this back replaces nothing."""
+def test_context_with_only_cleared_at_is_not_empty_and_covers_nothing() -> None:
+    """It tells a client that the value was flushed, and a write with this context replaces nothing."""
     text = encode_context([], DIGEST, KEY, floor=5)
     assert text
     assert decode_context(text, DIGEST, KEY) == []
 
 
 def test_context_of_another_key_or_cluster_is_refused() -> None:
-    """Taken as true it would cover values its client never saw."""
+    """If accepted, it would cover values that its client never saw."""
     text = encode_context(ENTRIES, DIGEST, KEY)
     for digest, key in ((bytes(16), KEY), (DIGEST, context_key("another"))):
         with pytest.raises(InvalidContext, match="another key or cluster"):
@@ -83,7 +83,7 @@ def test_context_of_another_key_or_cluster_is_refused() -> None:
 
 
 def test_every_flipped_bit_and_every_truncation_is_refused() -> None:
-    """The check covers all bytes, its own included, and text has one spelling."""
+    """The MAC covers all bytes, its own included, and each context has only one encoding."""
     for hint, cleared_at in ((None, 0), (5, 0), (None, 6), (5, 6)):
         text = encode_context(ENTRIES, DIGEST, KEY, hint=hint, floor=cleared_at)
         for length in range(1, len(text)):
@@ -97,15 +97,15 @@ def test_every_flipped_bit_and_every_truncation_is_refused() -> None:
 
 
 @given(st.one_of(st.binary(max_size=80), st.text(max_size=80)))
-def test_noise_is_refused(noise: bytes | str) -> None:
-    """Whatever a client sends, the answer is this one error."""
+def test_random_input_is_refused(noise: bytes | str) -> None:
+    """Any invalid input raises ``InvalidContext`` and no other error."""
     if noise:
         with pytest.raises(InvalidContext):
             decode_context(noise, DIGEST, KEY)
 
 
 def test_other_spellings_of_base64_are_refused() -> None:
-    """One context, one text: it serves as an entity tag too."""
+    """A context must have exactly one encoding, because it also serves as an ETag."""
     text = encode_context([(2**64 - 1, 2**64 - 1)], DIGEST, KEY)
     raw = base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
     for other in (base64.b64encode(raw), text + b"=", text + b"\n", b" " + text, text.replace(b"_", b"/")):
@@ -114,8 +114,8 @@ def test_other_spellings_of_base64_are_refused() -> None:
                 decode_context(other, DIGEST, KEY)
 
 
-def test_newer_format_says_so() -> None:
-    """After a downgrade the message must tell what happened."""
+def test_newer_format_is_named_in_the_error() -> None:
+    """After a downgrade, the message must explain what happened."""
     raw = bytes([2]) + bytes(40)
     with pytest.raises(InvalidContext, match="format 2"):
         decode_context(module.to_text(raw), DIGEST, KEY)
@@ -134,14 +134,14 @@ def test_newer_format_says_so() -> None:
     ],
     ids=["unknown flag", "floor 0", "hint alone", "broken entry", "stamp 0", "unsorted", "twice"],
 )
-def test_forged_context_still_has_to_be_a_history(body: bytes) -> None:
-    """The key is derived from a public id: a forger gets past the check, never past the rules."""
+def test_forged_context_with_a_valid_mac_is_still_validated(body: bytes) -> None:
+    """The key is derived from a public id, so a forger can pass the MAC check, but not the validation."""
     forged = module.to_text(body + module.mac(body, DIGEST, KEY))
     with pytest.raises(InvalidContext):
         decode_context(forged, DIGEST, KEY)
 
 
-def test_size_is_bounded_and_a_read_never_fails_for_it() -> None:
+def test_oversized_history_is_truncated_so_that_reads_never_fail() -> None:
     """Beyond the limit a context covers less, which is safe, instead of growing or failing."""
     many = [(actor, 1000 - actor) for actor in range(1, 200)]
     text = encode_context(many, DIGEST, KEY, hint=1, floor=1)
@@ -152,7 +152,7 @@ def test_size_is_bounded_and_a_read_never_fails_for_it() -> None:
 
 
 @pytest.mark.parametrize("extras", [{}, {"hint": 5}, {"hint": 5, "floor": 2}])
-def test_context_gives_its_clock(extras: dict[str, int]) -> None:
+def test_context_clock_returns_the_vector_clock(extras: dict[str, int]) -> None:
     context = encode_context(ENTRIES, DIGEST, KEY, **extras)
     assert context_clock(context) == context_clock(context.decode()) == VectorClock(dict(ENTRIES))
     assert context_clock(encode_context([], DIGEST, KEY, **extras)) == VectorClock()
@@ -162,6 +162,6 @@ def test_context_gives_its_clock(extras: dict[str, int]) -> None:
     "context",
     [None, "AQ", "not a context", "A" * 40, "A" * 4000, encode_context([(1, 1), (1, 2)], DIGEST, KEY)],
 )
-def test_other_text_gives_no_clock(context: str) -> None:
+def test_context_clock_refuses_invalid_contexts(context: str) -> None:
     with pytest.raises(InvalidContext):
         context_clock(context)

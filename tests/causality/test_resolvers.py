@@ -29,7 +29,7 @@ class TestGreatest(ResolverSuite):
 
 
 @pytest.mark.parametrize(("name", "result"), [("newest", b"9.5"), ("oldest", b"-20"), ("greatest", b"1e1")])
-def test_built_in_resolvers_choose(name: str, result: bytes) -> None:
+def test_built_in_resolvers_choose_the_expected_sibling(name: str, result: bytes) -> None:
     assert load_resolver(name)([b"9.5", b"1e1", b"-20"]) == result
 
 

@@ -1,4 +1,4 @@
-"""Version sets as a reader of the library meets them."""
+"""The public ``VersionSet`` API."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from sadik.causality import VectorClock, VersionSet
 from sadik.errors import CorruptRecord, InvalidRequest
 
 
-def test_version_set_shows_its_life() -> None:
-    """Two clients, a delete that saw one of them, and the horizon."""
+def test_version_set_life_cycle() -> None:
+    """Two concurrent writes, a delete that has seen one of them, and pruning at the tombstone horizon."""
     milk = VersionSet().event(actor=1, stamp=10, payload=b"milk")
     eggs = VersionSet().event(actor=2, stamp=11, payload=b"eggs")
     both = milk | eggs
@@ -32,8 +32,8 @@ def test_version_set_shows_its_life() -> None:
         VersionSet(b"\x02")
 
 
-def test_one_entry_in_the_place_of_several_is_refused() -> None:
-    """Text and bytes are sequences, too: each item would be taken for an entry."""
+def test_string_instead_of_a_list_of_entries_is_refused() -> None:
+    """``str`` and ``bytes`` are sequences too, so each character would be mistaken for an entry."""
     for call in (
         lambda: VersionSet.of(b"ab"),
         lambda: VersionSet().event(actor=1, stamp=1, covers="ab"),
@@ -44,11 +44,11 @@ def test_one_entry_in_the_place_of_several_is_refused() -> None:
 
 
 def test_equal_sets_have_equal_bytes() -> None:
-    """They may be keys of a dict, whatever way they came about."""
-    one = VersionSet().event(actor=1, stamp=10, payload=b"a")
-    other = VersionSet().event(actor=2, stamp=11, payload=b"b")
-    assert {one | other: 1}[other | one | other] == 1
-    assert one.merge(one).encoded == one.encoded
+    """They can be dict keys, regardless of the merge order that produced them."""
+    first = VersionSet().event(actor=1, stamp=10, payload=b"a")
+    second = VersionSet().event(actor=2, stamp=11, payload=b"b")
+    assert {first | second: 1}[second | first | second] == 1
+    assert first.merge(first).encoded == first.encoded
 
 
 _ENTRIES = st.dictionaries(

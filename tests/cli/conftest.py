@@ -23,7 +23,7 @@ class Ran(NamedTuple):
 
 @pytest.fixture
 def scripted() -> Iterator[ScriptedNode]:
-    """A node that answers what the test says."""
+    """A mock node whose responses the test scripts."""
     node = ScriptedNode()
     yield node
     node.close()
@@ -49,7 +49,7 @@ def sadik(
 
 @pytest.fixture
 def on_terminal(sadik: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Ran]:
-    """The same where standard output is a terminal, of 120 columns and without colours."""
+    """Like ``sadik``, but standard output is a terminal with 120 columns and no colours."""
     monkeypatch.setenv("TERM", "dumb")
 
     def run(*arguments: str) -> Ran:

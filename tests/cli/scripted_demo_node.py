@@ -1,9 +1,9 @@
-"""What ``sadik demo`` runs in the place of a node in tests: a ready line, the admin routes, an end at
+"""A fake node for tests of ``sadik demo``: it prints a ready line, serves the admin routes, and exits on
 SIGTERM.
 
-Files in the node's directory make it misbehave: ``fail`` (it does not start), ``stubborn`` (SIGTERM does
-nothing), ``refuse`` (the first layout cannot be changed), ``broken`` (a commit closes the connection).
-``asked`` lists what was posted; ``layout`` survives a restart.
+Files in the node's directory make it misbehave: ``fail`` (it does not start), ``stubborn`` (it ignores
+SIGTERM), ``refuse`` (the first layout cannot be changed), ``broken`` (a commit closes the connection).
+``asked`` logs all requests other than GET, and ``layout`` survives a restart.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_POST = do_DELETE = handle_any
 
     def log_message(self, format: str, *arguments: object) -> None:
-        """Nothing."""
+        """Suppress the request log."""
 
 
 def main() -> None:

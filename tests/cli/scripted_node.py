@@ -1,6 +1,4 @@
-"""A node that answers what a test tells it to: an HTTP server in a thread, and the documents of a small
-cluster.
-"""
+"""A mock node with scripted responses: an HTTP server in a thread, and the documents of a small cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from typing import Any
 
 @dataclass
 class Asked:
-    """One request as it came."""
+    """A request as the node received it."""
 
     method: str
     path: str
@@ -30,9 +28,10 @@ class Asked:
 
 @dataclass
 class Answer:
-    """What to send: a document, or raw bytes and headers; ``cut`` closes the connection in its place.
+    """A scripted response: a JSON document, or a body with headers.
 
-    ``raw`` is sent in place of a response, and then the connection is closed.
+    ``cut`` closes the connection without a response. ``raw`` is sent instead of a response, and then the
+    connection is closed.
     """
 
     status: int = 200
@@ -47,7 +46,8 @@ Script = Callable[[Asked], Answer]
 
 
 class ScriptedNode:
-    """Answers by method and path without its query; a list is used up one by one, and its last one stays."""
+    """Responds by method and path, ignoring the query. Responses are used in order, and the last one
+    repeats."""
 
     def __init__(self) -> None:
         self.asked: list[Asked] = []
@@ -67,11 +67,11 @@ class ScriptedNode:
             def handle_any(self) -> None:
                 length = int(self.headers.get("Content-Length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                asked = Asked(
+                request = Asked(
                     self.command, self.path, headers, self.rfile.read(length), self.client_address[1]
                 )
-                node.asked.append(asked)
-                answer = node.answer(asked)
+                node.asked.append(request)
+                answer = node.answer(request)
                 if answer.cut or answer.raw:
                     self.close_connection = True
                     self.wfile.write(answer.raw)
@@ -87,7 +87,7 @@ class ScriptedNode:
             do_GET = do_PUT = do_PATCH = do_POST = do_DELETE = handle_any
 
             def log_message(self, format: str, *arguments: object) -> None:
-                """Nothing: the test looks at ``asked``."""
+                """Suppress the request log."""
 
         class Server(ThreadingHTTPServer):
             def close_request(self, request: Any) -> None:
@@ -103,7 +103,7 @@ class ScriptedNode:
         return f"127.0.0.1:{self._server.server_address[1]}"
 
     def on(self, method: str, path: str, *answers: Answer | Any) -> None:
-        """Script a path; what is no ``Answer`` is a document."""
+        """Script the responses for a path. Anything that is not an ``Answer`` is sent as a JSON document."""
         self.answers[method, path] = [
             answer if isinstance(answer, Answer) else Answer(document=answer) for answer in answers
         ]
@@ -322,7 +322,7 @@ def sibling(value: bytes, **other: Any) -> dict[str, Any]:
 
 
 def values(*payloads: bytes, context: str = "CTX") -> Answer:
-    """The answer of a read."""
+    """Return the response to a read."""
     document = {"context": context, "siblings": [sibling(payload) for payload in payloads]}
     return Answer(200 if len(payloads) == 1 else 300, document, {"X-Sadik-Context": context})
 
@@ -332,5 +332,5 @@ def is_one_line(text):
 
 
 def rows(text):
-    """Lines as words."""
+    """Split text into lines, and each line into words."""
     return [line.split() for line in text.splitlines()]

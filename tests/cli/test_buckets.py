@@ -1,4 +1,4 @@
-"""``sadik bucket``: properties are shown, and changed one by one."""
+"""``sadik bucket`` shows properties and changes them individually."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import pytest
 CARTS = {"n": {"ams": 2, "fra": 1}, "r": None, "w": 3, "lww": False, "use": {"bytes": 2048}}
 
 
-def test_change_names_what_was_given_alone(sadik, scripted):
-    """What is not named stays as it is; some words take a property back."""
+def test_set_sends_only_the_given_properties(sadik, scripted):
+    """Other properties stay unchanged. ``default`` and ``none`` reset a property."""
     scripted.on("PATCH", "/v1/buckets/caf%C3%A9%2F1", CARTS)
     for options, wanted in (
         (["--bytes", "1KiB", "--evict"], {"bytes_max": 1024, "evict": True}),
@@ -26,14 +26,14 @@ def test_change_names_what_was_given_alone(sadik, scripted):
         (["--updates", "default"], {"updates": None}),
         (["--no-lww", "--tags", "--siblings-max", "3"], {"lww": False, "tags": True, "siblings_max": 3}),
     ):
-        ran = sadik("bucket", "set", "caf\u00e9/1", *options)
-        assert (ran.code, ran.err) == (0, "")
+        result = sadik("bucket", "set", "caf\u00e9/1", *options)
+        assert (result.code, result.err) == (0, "")
         assert scripted.asked[-1].json() == wanted
-    assert ["n.ams", "2"] in [line.split() for line in ran.out.splitlines()]
+    assert ["n.ams", "2"] in [line.split() for line in result.out.splitlines()]
 
 
 def test_buckets_are_listed_and_shown(sadik, scripted):
-    """Names are as --bucket takes them, and no terminal obeys them."""
+    """Names are printed as --bucket accepts them, with control characters escaped."""
     scripted.on("GET", "/v1/buckets", {"buckets": ["0", "caf%C3%A9%2F1", "%1B%5Bm"]})
     scripted.on("GET", "/v1/buckets/carts", CARTS)
     assert sadik("bucket", "list").out.splitlines() == ["0", "caf\u00e9/1", "\\x1b[m"]
@@ -63,6 +63,6 @@ def test_buckets_are_listed_and_shown(sadik, scripted):
         (["show", ""], "the bucket name must not be empty"),
     ],
 )
-def test_slip_is_not_sent(sadik, scripted, arguments, message):
-    ran = sadik("bucket", *arguments)
-    assert (ran.code, message in ran.err, scripted.asked) == (2, True, []), ran.err
+def test_invalid_arguments_send_no_request(sadik, scripted, arguments, message):
+    result = sadik("bucket", *arguments)
+    assert (result.code, message in result.err, scripted.asked) == (2, True, []), result.err

@@ -1,4 +1,4 @@
-"""``sadik can-stop`` tells "never" from "not yet", and ``--wait`` always ends."""
+"""``sadik can-stop`` distinguishes "never" from "not yet", and ``--wait`` always terminates."""
 
 from __future__ import annotations
 
@@ -39,23 +39,23 @@ def quick_polls(monkeypatch):
 )
 def test_exit_code_and_message(sadik, scripted, answers, options, code, ending):
     scripted.on("GET", "/v1/can-stop", *answers)
-    ran = sadik("can-stop", "n1", *options)
-    assert (ran.code, ran.err.strip()[-len(ending) :]) == (code, ending)
-    assert ran.err.count("n3 is down") <= 1
+    result = sadik("can-stop", "n1", *options)
+    assert (result.code, result.err.strip()[-len(ending) :]) == (code, ending)
+    assert result.err.count("n3 is down") <= 1
     path = "/v1/can-stop?node=n1" + "&terminating=1" * ("--terminating" in options)
-    assert [one.path for one in scripted.asked if one.path != "/health"] == [path] * len(answers)
+    assert [request.path for request in scripted.asked if request.path != "/health"] == [path] * len(answers)
 
 
 def test_a_wait_ends_at_its_timeout(sadik, scripted):
     old_version = problem(503, "UNAVAILABLE", "n3 is down", outcome="refused")
-    for answer, more in (NOT_YET, ""), (old_version, "version cannot tell whether waiting helps"):
+    for answer, suffix in (NOT_YET, ""), (old_version, "version cannot tell whether waiting helps"):
         scripted.on("GET", "/v1/can-stop", answer)
-        ran = sadik("can-stop", "n1", "--wait", "--timeout-ms", "20")
-        assert (ran.code, "sadik: timed out after 20 ms: n3 is down" in ran.err) == (1, True)
-        assert ran.err.endswith(f"{more or 'down'}\n")
+        result = sadik("can-stop", "n1", "--wait", "--timeout-ms", "20")
+        assert (result.code, "sadik: timed out after 20 ms: n3 is down" in result.err) == (1, True)
+        assert result.err.endswith(f"{suffix or 'down'}\n")
 
 
 def test_json_has_one_document(sadik, scripted):
     scripted.on("GET", "/v1/can-stop", NOT_YET, NEVER)
-    ran = sadik("can-stop", "n1", "--wait", "--json")
-    assert (ran.code, json.loads(ran.out)) == (4, NEVER.document)
+    result = sadik("can-stop", "n1", "--wait", "--json")
+    assert (result.code, json.loads(result.out)) == (4, NEVER.document)

@@ -1,4 +1,4 @@
-"""Commands of ``sadik`` that look at a cluster and steer it: what they ask, and what people see."""
+"""The ``sadik`` commands that inspect and change a cluster: the requests that they send, and their output."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from tests.cli.scripted_node import (
 )
 
 
-def test_status_is_a_line_a_fact(sadik, scripted):
-    """Nested facts and bytes are readable; nothing that a node sends is left out."""
+def test_status_prints_one_line_per_field(sadik, scripted):
+    """Nested fields and byte sizes are formatted, and no field is omitted."""
     scripted.on(
         "GET", "/v1/status", {"node": "n1", "ready": False, "stored_bytes": 3 << 20, "log": {"age_ms": None}}
     )
@@ -37,31 +37,31 @@ def test_status_is_a_line_a_fact(sadik, scripted):
 
 
 def test_members_shows_state_and_addresses(sadik, scripted):
-    """A dead member is still there: a failure is never a departure."""
+    """A dead member is still listed, because a failure never removes a member."""
     scripted.on("GET", "/v1/members", MEMBERS)
     head, *lines = rows(sadik("members").out)
     assert head[:3] == ["node", "state", "layout"]
     assert lines[1][:6] == ["n2", "alive", "yes", "default", "n2", "127.0.0.1:7389"]
     assert lines[1][6:10] == ["/", "7390", "/", "7391"]
     assert " ".join(lines[3]) == "n3 is dead: restart it or, if it is lost, run `sadik remove n3`"
-    # Addresses on several hosts are given one by one.
+    # Addresses on different hosts are printed in full.
     assert lines[2][:3] == ["n3", "dead", "no"]
     assert "10.0.0.3:7379" in lines[2]
 
 
-def test_doctor_tells_what_to_do(sadik, scripted):
-    """And fails where there is anything, for scripts; what it found is there for programs, too."""
-    trouble = {"level": "warning", "text": "Node n2 is down", "advice": "Start it again"}
-    well = {"troubles": [], "nodes": [{}, {}, {}]}
-    scripted.on("GET", "/v1/overview", well, {**well, "troubles": [trouble]})
+def test_doctor_prints_problems_with_advice(sadik, scripted):
+    """It exits with 1 if there is any problem, and its findings are also available as JSON."""
+    node_down = {"level": "warning", "text": "Node n2 is down", "advice": "Start it again"}
+    healthy = {"troubles": [], "nodes": [{}, {}, {}]}
+    scripted.on("GET", "/v1/overview", healthy, {**healthy, "troubles": [node_down]})
     assert sadik("doctor") == (0, "no problems found on 3 nodes\n", "")
     assert sadik("doctor") == (1, "warning: Node n2 is down\n  Start it again\n", "")
-    ran = sadik("--json", "doctor")
-    assert (ran.code, json.loads(ran.out)) == (1, {"troubles": [trouble]})
+    result = sadik("--json", "doctor")
+    assert (result.code, json.loads(result.out)) == (1, {"troubles": [node_down]})
 
 
 def test_can_stop_says_yes_or_why_not(sadik, scripted):
-    """By the exit code, too; the name is the operator's, whatever letters it has."""
+    """The exit code gives the answer too. The node name is URL-encoded."""
     answer = problem(503, "UNAVAILABLE", "node n1 must not stop now: n3 is down", outcome="refused")
     scripted.on("GET", "/v1/can-stop", {"node": "n1", "can_stop": True}, answer)
     assert sadik("can-stop", "n 1") == (0, "n 1 can be stopped\n", "")
@@ -70,7 +70,7 @@ def test_can_stop_says_yes_or_why_not(sadik, scripted):
 
 
 def test_ring_shows_load_against_capacity(sadik, scripted):
-    """What a node holds of all replicas, and what its capacity asks for, stand side by side."""
+    """A node's actual share of all replicas is shown next to the share that its capacity calls for."""
     scripted.on("GET", "/v1/layout", LAYOUT)
     lines = sadik("ring").out.splitlines()
     assert lines[0] == "layout 2: 4 partitions, each on 2 of 3 nodes"
@@ -81,32 +81,32 @@ def test_ring_shows_load_against_capacity(sadik, scripted):
 
 
 def test_layout_of_an_older_node_is_shown(sadik, scripted):
-    """A member that is not sent is shown as missing, never as an error."""
+    """A field that the node does not send is shown as missing and causes no error."""
     layout = {"version": 1, "partitions": 64, "nodes": [{"node": "amber", "partitions": 64}]}
     scripted.on("GET", "/v1/layout", layout)
-    ran = sadik("ring")
-    assert ran.code == 0
-    assert "amber" in ran.out
+    result = sadik("ring")
+    assert result.code == 0
+    assert "amber" in result.out
 
 
 def test_ring_of_a_partition_names_its_nodes_in_order(sadik, scripted):
-    """The order is the preference list's, not the table's."""
+    """The nodes are in the order of the preference list, not of the node table."""
     scripted.on("GET", "/v1/layout", LAYOUT)
     assert [line[:3] for line in rows(sadik("ring", "--partition", "3").out)[1:]] == [
         ["1", "n3", "no"],
         ["2", "n2", "yes"],
     ]
-    ran = sadik("ring", "--partition", "4")
-    assert (ran.code, "out of range: expected 0 to 3" in ran.err) == (2, True)
+    result = sadik("ring", "--partition", "4")
+    assert (result.code, "out of range: expected 0 to 3" in result.err) == (2, True)
 
 
-def test_plan_shows_before_after_bytes_and_what_is_not_met(sadik, scripted):
-    """All that an operator decides on, and the command that does it."""
+def test_plan_shows_before_after_bytes_and_unmet_constraints(sadik, scripted):
+    """The output has everything that an operator needs to decide, and the command that commits."""
     scripted.on("GET", "/v1/layout/plan", PLAN)
-    ran = sadik("plan")
-    lines = ran.out.splitlines()
+    result = sadik("plan")
+    lines = result.out.splitlines()
     assert lines[:2] == ["planned: join n4", "planned: replace n3 with n5"]
-    words = rows(ran.out)
+    words = rows(result.out)
     assert ["n1", "3", "2", "-1", "0", "0", "B"] in words
     assert ["n4", "0", "4", "+4", "4", "3.0", "MiB"] in words
     assert "constraint not met: 2 replicas of a partition may be on only 1 zones, of 2 there are" in lines
@@ -136,7 +136,7 @@ def test_ring_lists_the_tokens_with_their_ranges(sadik, scripted):
 
 
 def test_plan_that_cannot_be_committed_says_why(sadik, scripted):
-    """Nothing is said of what it would move: nobody knows."""
+    """No estimate of the data to move is printed, because it is unknown."""
     scripted.on("GET", "/v1/layout/plan", {**PLAN, "refusal": "the data of layout 2 is still moving"})
     assert sadik("plan").out.splitlines() == [
         "planned: join n4",
@@ -145,24 +145,24 @@ def test_plan_that_cannot_be_committed_says_why(sadik, scripted):
     ]
 
 
-def test_plan_says_how_long_it_may_take_and_what_is_under_way(sadik, scripted):
-    """Whoever stages during a move sees that there is one, also while nothing is staged."""
-    going = "layout 2 is being copied"
+def test_plan_shows_its_estimated_duration_and_the_rebalancing_in_progress(sadik, scripted):
+    """The rebalancing in progress is shown even if nothing is staged."""
+    in_progress = "layout 2 is being copied"
     scripted.on(
         "GET",
         "/v1/layout/plan",
-        {**PLAN, "duration_ms": 61_000, "under_way": going},
-        {**EMPTY_PLAN, "duration_ms": None, "under_way": going},
+        {**PLAN, "duration_ms": 61_000, "under_way": in_progress},
+        {**EMPTY_PLAN, "duration_ms": None, "under_way": in_progress},
     )
     lines = sadik("plan").out.splitlines()
     assert (lines[0], lines[-1]) == (
-        f"in progress: {going}",
+        f"in progress: {in_progress}",
         "4 replicas to move, 3.0 MiB, about 1m 1s. Commit it: sadik commit 3",
     )
-    assert sadik("plan").out.splitlines()[0] == f"in progress: {going}"
+    assert sadik("plan").out.splitlines()[0] == f"in progress: {in_progress}"
 
 
-def test_revert_forgets_what_is_staged(sadik, scripted):
+def test_revert_discards_staged_changes(sadik, scripted):
     scripted.on("DELETE", "/v1/layout/stage", EMPTY_PLAN)
     assert sadik("plan", "--revert").out.startswith("Nothing is planned.")
     assert sadik("plan", "--force").code == 2
@@ -180,29 +180,31 @@ def test_revert_forgets_what_is_staged(sadik, scripted):
     ],
 )
 def test_staging_sends_the_change_and_shows_the_plan(sadik, scripted, arguments, change):
-    """Nothing is staged unseen."""
+    """The operator sees the effect of every staged change."""
     scripted.on("POST", "/v1/layout/stage", PLAN)
-    ran = sadik(*arguments)
+    result = sadik(*arguments)
     assert scripted.asked[0].json() == change
-    assert ran.out.splitlines()[-1].endswith("sadik commit 3")
+    assert result.out.splitlines()[-1].endswith("sadik commit 3")
 
 
 @pytest.mark.parametrize("action", ["join", "leave"])
 def test_several_nodes_are_staged_together(sadik, scripted, action):
-    """The first commit of a cluster has all of its nodes. Where one is refused, it says what is staged."""
+    """A cluster's first commit includes all its nodes. If one is refused, the error lists what was staged."""
     refused = problem(404, "NOTFOUND", "no such member")
     scripted.on("POST", "/v1/layout/stage", PLAN, PLAN, PLAN, PLAN, refused)
-    ran = sadik(action, "db1", "db2", "db3")
-    assert [asked.json() for asked in scripted.asked] == [
+    result = sadik(action, "db1", "db2", "db3")
+    assert [request.json() for request in scripted.asked] == [
         {"action": action, "node": node} for node in ("db1", "db2", "db3")
     ]
-    assert ran.out.count("sadik commit 3") == 1
-    ran = sadik(action, "db1", "db2", "db3")
-    assert ran.err == "sadik: the change for db1 was planned, but the change for db2 failed: no such member\n"
+    assert result.out.count("sadik commit 3") == 1
+    result = sadik(action, "db1", "db2", "db3")
+    assert (
+        result.err == "sadik: the change for db1 was planned, but the change for db2 failed: no such member\n"
+    )
 
 
-def test_plan_has_a_name_by_which_it_is_committed(sadik, scripted):
-    """Its number alone, as earlier versions have it, commits whatever is staged by now."""
+def test_plan_is_committed_by_its_name(sadik, scripted):
+    """The bare version number, as in earlier releases, commits whatever is staged at that time."""
     scripted.on("GET", "/v1/layout/plan", {**PLAN, "name": "3-5f2c1a"})
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     assert sadik("plan").out.splitlines()[-1].endswith("Commit it: sadik commit 3-5f2c1a")
@@ -212,73 +214,72 @@ def test_plan_has_a_name_by_which_it_is_committed(sadik, scripted):
         assert sadik("commit", "--", wrong).code == 2
 
 
-def test_commit_names_the_version_that_was_looked_at(sadik, scripted):
-    """A plan that changed since must not be committed by one who saw another."""
+def test_commit_sends_the_version_that_was_reviewed(sadik, scripted):
+    """If the plan has changed since the operator saw it, the commit must fail."""
     scripted.on("POST", "/v1/layout/commit", LAYOUT, problem(409, "ERR", "the next version is 4"))
-    ran = sadik("commit", "2")
+    result = sadik("commit", "2")
     assert scripted.asked[0].json() == {"version": 2, "force": False}
-    assert ran.out.startswith("layout 2:")
-    assert ran.err == ""
+    assert result.out.startswith("layout 2:")
+    assert result.err == ""
     assert sadik("commit", "2") == (1, "", "sadik: the next version is 4\n")
 
 
-def test_force_warns(sadik, scripted):
-    """It is done all the same: whoever forces has read the help."""
+def test_forced_commit_proceeds_with_a_warning(sadik, scripted):
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
-    ran = sadik("commit", "2", "--force")
+    result = sadik("commit", "2", "--force")
     assert scripted.asked[0].json() == {"version": 2, "force": True}
-    assert ran.err == "warning: committing without asking for a majority\n"
+    assert result.err == "warning: committing without asking for a majority\n"
 
 
-def test_final_leave_is_for_the_asked_node(sadik, scripted):
+def test_final_leave_applies_to_the_contacted_node(sadik, scripted):
     scripted.on("POST", "/v1/leave", MEMBERS)
-    ran = sadik("leave", "--final")
-    assert (ran.code, scripted.asked[0].json()) == (0, {})
-    assert "n2" in ran.out
+    result = sadik("leave", "--final")
+    assert (result.code, scripted.asked[0].json()) == (0, {})
+    assert "n2" in result.out
 
 
 def test_remove_ends_the_membership_of_a_dead_node(sadik, scripted):
-    """The cluster says whether it may be."""
+    """The cluster decides whether the removal is allowed."""
     answer = problem(409, "CONFLICT", "the layout has node n3", outcome="refused")
     scripted.on("POST", "/v1/members/remove", MEMBERS, answer)
-    ran = sadik("remove", "n3")
-    assert (ran.code, scripted.asked[0].json()) == (0, {"node": "n3"})
-    assert "n2" in ran.out
+    result = sadik("remove", "n3")
+    assert (result.code, scripted.asked[0].json()) == (0, {"node": "n3"})
+    assert "n2" in result.out
     assert sadik("remove", "n3") == (1, "", "sadik: the layout has node n3\n")
     scripted.on("POST", "/v1/members/remove", MEMBERS, MEMBERS, answer)
-    ran = sadik("remove", "n5", "n4", "n3")
-    assert ran == (1, "", "sadik: removed n5, n4, but not n3: the layout has node n3\n")
+    result = sadik("remove", "n5", "n4", "n3")
+    assert result == (1, "", "sadik: removed n5, n4, but not n3: the layout has node n3\n")
 
 
-def test_hints_shows_who_is_waited_for(sadik, scripted):
-    """And the account that must add up: stored = delivered + expired + dropped + present."""
+def test_hints_lists_target_nodes_and_totals(sadik, scripted):
+    """The totals must add up: stored = delivered + expired + dropped + present."""
     scripted.on("GET", "/v1/hints", HINTS)
-    ran = sadik("hints")
-    assert rows(ran.out)[1][:4] == ["n3", "1,200", "337.6", "KiB"]
+    result = sadik("hints")
+    assert rows(result.out)[1][:4] == ["n3", "1,200", "337.6", "KiB"]
     last = "1,200 hints now; since startup: 1,500 stored, 299 delivered, 1 expired, 0 dropped"
-    assert ran.out.splitlines()[-1] == last
+    assert result.out.splitlines()[-1] == last
 
 
 def test_waiting_for_hints_returns_when_none_is_left(sadik, scripted):
-    """Or fails, so that a script can rely on it."""
+    """Otherwise it fails, so that a script can rely on it."""
     done = {**HINTS, "owners": [], "delivered": 1499}
     scripted.on("GET", "/v1/hints", HINTS)
     scripted.on("POST", "/v1/hints/wait", done, problem(503, "UNAVAILABLE", "not all", outcome="refused"))
-    ran = sadik("hints", "--wait", "--timeout-ms", "5000")
+    result = sadik("hints", "--wait", "--timeout-ms", "5000")
     assert scripted.asked[1].json() == {"timeout_ms": 5000}
-    assert (ran.code, ran.out.startswith("no hints now;")) == (0, True)
+    assert (result.code, result.out.startswith("no hints now;")) == (0, True)
     assert sadik("hints", "--wait") == (1, "", "sadik: not all\n")
 
 
-def test_hints_that_were_given_up_are_not_delivered(sadik, scripted):
-    """None is left, and yet their owner lacks what they were for."""
+def test_waiting_for_hints_fails_if_hints_expired_or_were_dropped(sadik, scripted):
+    """No hint is left, but the target node still lacks their writes."""
     scripted.on("GET", "/v1/hints", HINTS)
     scripted.on(
         "POST", "/v1/hints/wait", {**HINTS, "owners": [], "delivered": 1496, "expired": 3, "dropped": 1}
     )
-    ran = sadik("hints", "--wait")
-    assert ran.code == 1
-    assert ran.err == "3 hints dropped: run `sadik repair`, which replicates their writes\n"
+    result = sadik("hints", "--wait")
+    assert result.code == 1
+    assert result.err == "3 hints dropped: run `sadik repair`, which replicates their writes\n"
 
 
 @pytest.fixture
@@ -289,55 +290,54 @@ def other() -> Iterator[ScriptedNode]:
     node.close()
 
 
-def test_every_live_node_keeps_hints(sadik, scripted, other):
-    """Who is dead is not asked: the others keep what it misses."""
+def test_hints_all_queries_every_live_node(sadik, scripted, other):
+    """A dead node is not queried; the other nodes hold the hints for it."""
     addresses = (scripted.address, other.address, "127.0.0.1:1")
-    members = [{**one, "http": http} for one, http in zip(MEMBERS["members"], addresses, strict=True)]
+    members = [{**member, "http": http} for member, http in zip(MEMBERS["members"], addresses, strict=True)]
     scripted.on("GET", "/v1/members", {"members": members})
     scripted.on("GET", "/v1/hints", {**HINTS, "owners": []})
     other.on("GET", "/v1/hints", HINTS)
-    told = sadik("hints", "--all").out.splitlines()
-    assert (told[0], told[1][:8], told[2]) == ("n1:", "no hints", "n2:")
-    assert rows("\n".join(told))[4][:2] == ["n3", "1,200"]
+    lines = sadik("hints", "--all").out.splitlines()
+    assert (lines[0], lines[1][:8], lines[2]) == ("n1:", "no hints", "n2:")
+    assert rows("\n".join(lines))[4][:2] == ["n3", "1,200"]
     nodes = json.loads(sadik("hints", "--all", "--json").out)["nodes"]
     assert [(node["node"], len(node["owners"])) for node in nodes] == [("n1", 0), ("n2", 1)]
     members[1]["http"] = ""
-    ran = sadik("hints", "--all")
-    assert (ran.code, ran.out) == (1, "")
-    assert "the HTTP address of n2 is unknown" in ran.err
+    result = sadik("hints", "--all")
+    assert (result.code, result.out) == (1, "")
+    assert "the HTTP address of n2 is unknown" in result.err
 
 
-def test_one_node_does_not_answer_for_two_machines_with_the_default_address(sadik, scripted):
+def test_hints_all_fails_if_two_members_advertise_the_same_address(sadik, scripted):
     members = [{**member, "http": scripted.address} for member in MEMBERS["members"]]
     scripted.on("GET", "/v1/members", {"members": members})
     scripted.on("GET", "/v1/hints", HINTS)
-    ran = sadik("hints", "--all")
-    assert (ran.code, ran.out) == (1, "")
-    assert f"n1 and n2 have the same HTTP address, {scripted.address}" in " ".join(ran.err.split())
+    result = sadik("hints", "--all")
+    assert (result.code, result.out) == (1, "")
+    assert f"n1 and n2 have the same HTTP address, {scripted.address}" in " ".join(result.err.split())
 
 
-def test_repair_follows_to_the_end(sadik, scripted):
-    """It returns when the comparison is over, with what came of it."""
+def test_repair_polls_until_done_and_prints_the_result(sadik, scripted):
     running = {**REPAIRED, "running": True, "partitions_done": 3}
     scripted.on("POST", "/v1/repair", running)
     scripted.on("GET", "/v1/repair", {**running, "partitions_done": 500}, REPAIRED)
-    ran = sadik("repair")
-    assert [(asked.method, asked.body) for asked in scripted.asked] == [
+    result = sadik("repair")
+    assert [(request.method, request.body) for request in scripted.asked] == [
         ("POST", b'{"partition": null}'),
         ("GET", b""),
         ("GET", b""),
     ]
-    told = "1,024 of 1,024 comparisons done: 1,000,000 keys compared, 17 repaired, 63.5 KiB sent\n"
-    assert ran == (0, told, "")
+    summary = "1,024 of 1,024 comparisons done: 1,000,000 keys compared, 17 repaired, 63.5 KiB sent\n"
+    assert result == (0, summary, "")
 
 
-def test_repair_of_one_partition_with_errors_is_code_1(sadik, scripted):
-    """What could not be compared is not called repaired."""
+def test_repair_of_one_partition_with_errors_exits_with_1(sadik, scripted):
+    """Partitions that could not be compared are not reported as repaired."""
     failed = {**REPAIRED, "errors": ["n2: the link broke"], "partitions_unbuilt": 3}
     scripted.on("POST", "/v1/repair", failed)
-    ran = sadik("repair", "--partition", "7", "--json")
+    result = sadik("repair", "--partition", "7", "--json")
     assert scripted.asked[0].json() == {"partition": 7}
-    assert (ran.code, json.loads(ran.out)) == (1, failed)
+    assert (result.code, json.loads(result.out)) == (1, failed)
     assert sadik("repair").out.splitlines()[1:] == [
         "3 partitions not compared: their Merkle trees are not built yet",
         "error: n2: the link broke",
@@ -345,36 +345,41 @@ def test_repair_of_one_partition_with_errors_is_code_1(sadik, scripted):
 
 
 def test_repair_waits_for_trees_that_are_being_built(sadik, scripted, monkeypatch):
-    """Cause: after a start it compared nothing, and that was code 0. Cure: it asks again until all is
-    compared, or says that it was not.
+    """Regression: right after a start, repair compared nothing and exited with 0.
+
+    Now it retries until all partitions are compared, or reports those that were not.
     """
     monkeypatch.setattr(cluster, "_POLL_S", 0.001)
     early = {**REPAIRED, "partitions_unbuilt": 1024, "keys_compared": 0, "keys_repaired": 1, "bytes": 10}
     scripted.on("POST", "/v1/repair", early, {**early, "partitions_unbuilt": 7}, REPAIRED)
-    ran = sadik("repair")
-    assert ran.code == 0
-    assert ran.out.startswith("1,024 of 1,024 comparisons done: 1,000,000 keys compared, 19 repaired")
-    assert ran.err == "waiting until the Merkle trees of 1,024 partitions are built\n"
+    result = sadik("repair")
+    assert result.code == 0
+    assert result.out.startswith("1,024 of 1,024 comparisons done: 1,000,000 keys compared, 19 repaired")
+    assert result.err == "waiting until the Merkle trees of 1,024 partitions are built\n"
     monkeypatch.setattr(cluster, "_BUILD_TIMEOUT_S", 0.0)
     scripted.on("POST", "/v1/repair", early)
-    ran = sadik("repair")
-    assert (ran.code, "1,024 partitions not compared" in ran.out) == (1, True)
+    result = sadik("repair")
+    assert (result.code, "1,024 partitions not compared" in result.out) == (1, True)
 
 
-def test_a_partition_that_the_node_does_not_hold_is_not_called_repaired(sadik, scripted, other):
-    """Some other node does: one with a comparison to make is enough."""
+def test_partition_that_the_node_does_not_hold_is_not_reported_as_repaired(sadik, scripted, other):
+    """With --all, it is enough that one node has something to compare."""
     scripted.on("POST", "/v1/repair", {**REPAIRED, "partitions_total": 0, "partitions_done": 0})
     other.on("POST", "/v1/repair", {**REPAIRED, "partitions_total": 2, "partitions_done": 2})
-    ran = sadik("repair", "--partition", "7")
-    assert (ran.code, ran.err) == (
+    result = sadik("repair", "--partition", "7")
+    assert (result.code, result.err) == (
         1,
         "this node has nothing to compare in partition 7; use --all to repair on every node\n",
     )
     members = [{**MEMBERS["members"][0], "http": node.address} for node in (scripted, other)]
     members[1]["node"] = "n2"
     scripted.on("GET", "/v1/members", {"members": members})
-    ran = sadik("repair", "--partition", "7", "--all")
-    assert (ran.code, ran.out.splitlines()[2][:3], other.asked[0].json()) == (0, "n2:", {"partition": 7})
+    result = sadik("repair", "--partition", "7", "--all")
+    assert (result.code, result.out.splitlines()[2][:3], other.asked[0].json()) == (
+        0,
+        "n2:",
+        {"partition": 7},
+    )
 
 
 @pytest.mark.parametrize(

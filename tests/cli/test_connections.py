@@ -30,7 +30,7 @@ DOWN = Address("127.0.0.1", 1)
 
 @pytest.fixture
 def remote(scripted, monkeypatch):
-    """A remote that has had one answer from a node with keep-alive, and retries without pauses."""
+    """A ``Remote`` that has had one keep-alive response from the node, and retries without backoff."""
     monkeypatch.setattr(remote_module, "_PAUSES", Backoff(1, 1))
     scripted.keeps_alive = True
     scripted.on("GET", "/health", {})
@@ -40,7 +40,7 @@ def remote(scripted, monkeypatch):
 
 
 def connection_count(scripted):
-    return len({asked.client_port for asked in scripted.asked})
+    return len({request.client_port for request in scripted.asked})
 
 
 def test_reads_and_idempotent_writes_share_one_connection(scripted, remote):
@@ -53,24 +53,24 @@ def test_reads_and_idempotent_writes_share_one_connection(scripted, remote):
 
 
 def test_threads_get_their_own_answers_on_few_connections(scripted, remote):
-    scripted.answers["GET", "/echo"] = lambda asked: Answer(body=asked.path.encode())
+    scripted.answers["GET", "/echo"] = lambda request: Answer(body=request.path.encode())
     paths = [f"/echo?{number}" for number in range(200)]
     with ThreadPoolExecutor(4) as threads:
         assert list(threads.map(lambda path: copy(remote).ask("GET", path).body.decode(), paths)) == paths
     assert connection_count(scripted) <= 4
 
 
-def test_connections_are_closed_with_the_last_copy(scripted, remote):
+def test_connections_are_closed_with_the_last_copy_of_the_remote(scripted, remote):
     other = Remote(remote.address)
     other.at(other.address).get("/health")
     del other
     assert scripted.closed.acquire(timeout=10)
 
 
-def test_write_never_meets_a_connection_that_the_server_is_closing(scripted, remote):
+def test_write_never_uses_a_connection_that_the_server_is_closing(scripted, remote):
     """The server closes each idle connection just when its next request arrives."""
     old = scripted.asked[0].client_port
-    scripted.answers["POST", "/once"] = lambda asked: Answer(document={}, cut=asked.client_port == old)
+    scripted.answers["POST", "/once"] = lambda request: Answer(document={}, cut=request.client_port == old)
     assert remote.post("/once", {}) == {}
 
 
@@ -91,7 +91,7 @@ def test_connection_is_not_reused_after_a_long_idle_time(scripted, remote, monke
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-def test_only_reads_and_idempotent_writes_are_repeated_after_a_loss(scripted, remote, loss):
+def test_only_reads_and_idempotent_writes_are_retried_after_a_lost_response(scripted, remote, loss):
     scripted.on("GET", "/job", LOSSES[loss], WHOLE)
     assert remote.ask("GET", "/job").body == b"whole"
     scripted.on("POST", "/job", *[LOSSES[loss]] * 10, WHOLE)
@@ -140,12 +140,12 @@ def test_refusal_after_a_lost_attempt_leaves_the_outcome_unknown(scripted, remot
     assert (refusal.value.status, refusal.value.maybe_applied) == (403, True)
 
 
-def test_retries_of_another_thread_can_be_stopped(scripted, remote, monkeypatch):
+def test_retries_in_another_thread_can_be_stopped(scripted, remote, monkeypatch):
     monkeypatch.setattr(remote_module, "_PAUSES", Backoff(30_000, 30_000))
-    asked = threading.Event()
-    scripted.answers["POST", "/job"] = lambda _: asked.set() or BUSY
+    request = threading.Event()
+    scripted.answers["POST", "/job"] = lambda _: request.set() or BUSY
     with ThreadPoolExecutor(1) as threads:
         job = threads.submit(copy(remote).ask, "POST", "/job", idempotent=True)
-        assert asked.wait(10)
+        assert request.wait(10)
         remote.stop_retrying()
         assert isinstance(job.exception(10), RemoteError)

@@ -1,4 +1,4 @@
-"""``sadik demo``: a cluster comes up, is formed once, and ends in every way that a process can end."""
+"""``sadik demo``: how the cluster starts, is formed only once, and shuts down in every case."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ WAIT_S = 30
 
 
 def free_ports(count, stride=10, width=4):
-    """The first of ``count`` groups of ports that nobody has."""
-    # Below those that the system hands out for port 0, so that nobody gets one of them meanwhile.
+    """Return the base port of ``count`` groups of free ports."""
+    # Stay below the ephemeral range, so that the system does not hand out one of these ports meanwhile.
     for base in range(20_000 + os.getpid() % 300 * 30, 32_000, 30):
         try:
             for port in (base + stride * group + offset for group in range(count) for offset in range(width)):
@@ -45,8 +45,8 @@ def free_ports(count, stride=10, width=4):
     raise AssertionError("no free ports")
 
 
-class Running:
-    """A demo in a process of its own."""
+class DemoProcess:
+    """A demo in a subprocess."""
 
     def __init__(self, directory, command=None, count=3):
         self.base_port = free_ports(count)
@@ -59,7 +59,7 @@ class Running:
         self.text = {"out": "", "err": ""}
 
     def until(self, stream, pattern):
-        """Read until the output holds the pattern; what was found."""
+        """Read until the output contains the pattern, and return the match."""
         file = self.process.stdout if stream == "out" else self.process.stderr
         deadline = time.monotonic() + WAIT_S
         while not (found := re.search(pattern, self.text[stream])):
@@ -68,17 +68,17 @@ class Running:
             if not piece:
                 self.process.kill()
                 self.end()
-                raise AssertionError(f"{pattern!r} did not come: {self.text}")
+                raise AssertionError(f"{pattern!r} did not appear: {self.text}")
             self.text[stream] += piece.decode()
         return found
 
     def pids(self):
-        """Of the nodes, from the table."""
+        """Return the process ids of the nodes, from the printed table."""
         self.until("out", "Ctrl-C stops all nodes")
         return [int(line.split()[4]) for line in self.text["out"].splitlines() if re.match(r"n\d ", line)]
 
     def end(self):
-        """Exit code, with the rest of what it wrote."""
+        """Wait for the process, collect its remaining output, and return its exit code."""
         out, err = self.process.communicate(timeout=WAIT_S)
         self.text["out"] += out.decode()
         self.text["err"] += err.decode()
@@ -87,11 +87,11 @@ class Running:
 
 @pytest.fixture
 def demo(tmp_path):
-    """Starts demos on the test's directory; what is left of them is killed at its end."""
+    """Starts demos in the test's directory, and kills those that still run when the test ends."""
     started = []
 
     def start(**more):
-        started.append(Running(tmp_path, **more))
+        started.append(DemoProcess(tmp_path, **more))
         return started[-1]
 
     yield start
@@ -104,7 +104,7 @@ def demo(tmp_path):
 
 
 def wait_gone(pids):
-    """Until none of the processes runs any more (a zombie does not)."""
+    """Wait until none of the processes is running. A zombie counts as gone."""
     deadline = time.monotonic() + WAIT_S
     for pid in pids:
         while time.monotonic() < deadline:
@@ -120,7 +120,6 @@ def wait_gone(pids):
 
 
 def asked(directory, node="n1"):
-    """What was posted to a node."""
     file = directory / node / "asked"
     return file.read_text().splitlines() if file.exists() else []
 
@@ -130,8 +129,8 @@ def mark(directory, node, word):
     (directory / node / word).touch()
 
 
-def test_node_is_described_by_its_arguments(tmp_path):
-    """What is shown can be started by hand: nothing else says what a node is."""
+def test_node_is_fully_described_by_its_command_line(tmp_path):
+    """The printed command can be run by hand, because nothing else configures a node."""
     demo = Demo(3, "/d", 7379, "always", ("--log-level", "debug"), program=("sadik-node",))
     seeds = "127.0.0.1:7381,127.0.0.1:7391,127.0.0.1:7401"
     assert launcher.PROGRAM[: len(PYTHON)] == PYTHON
@@ -151,15 +150,16 @@ def test_node_is_described_by_its_arguments(tmp_path):
         (["--nonsense"], "No such option '--nonsense'"),
     ],
 )
-def test_options_that_no_node_takes_start_none(sadik, tmp_path, options, message):
-    """They would be told in three logs."""
-    ran = sadik("demo", "--data", str(tmp_path / "demo"), "--", *options)
-    assert (ran.code, message in ran.err) == (2, True), ran.err
+def test_invalid_node_options_are_refused_before_any_node_starts(sadik, tmp_path, options, message):
+    """Otherwise the error would appear only in three log files."""
+    result = sadik("demo", "--data", str(tmp_path / "demo"), "--", *options)
+    assert (result.code, message in result.err) == (2, True), result.err
     assert not (tmp_path / "demo").exists()
 
 
 def test_new_cluster_is_joined_and_committed_once(demo, tmp_path):
-    """A first start makes the layout; a later one leaves alone what an operator may have changed."""
+    """The first start creates the layout. A restart leaves it alone, since an operator may have changed
+    it."""
     first = demo()
     pids = first.pids()
     assert asked(tmp_path) == [
@@ -181,8 +181,8 @@ def test_new_cluster_is_joined_and_committed_once(demo, tmp_path):
     assert second.end() == 0
 
 
-def test_screen_has_what_a_person_needs(demo, tmp_path):
-    """Where to go on stands last; what nodes log is in a file each, and goes on there at the next start."""
+def test_output_ends_with_the_dashboard_url_and_names_the_logs(demo, tmp_path):
+    """Each node logs to its own file, and appends to it after a restart."""
     for run in (1, 2):
         running = demo()
         running.pids()
@@ -195,14 +195,14 @@ def test_screen_has_what_a_person_needs(demo, tmp_path):
             assert (tmp_path / f"{name}.log").read_text().count(f"sadik-node 0 ready: node={name}") == run
 
 
-def test_variables_do_not_reach_the_nodes(demo, tmp_path):
-    """Each would be an option that the arguments do not show."""
+def test_sadik_environment_variables_do_not_reach_the_nodes(demo, tmp_path):
+    """Each would be an option that the command line does not show."""
     demo().pids()
     assert "variables: []\n" in (tmp_path / "n3.log").read_text()
 
 
-def test_layout_that_cannot_change_is_told_and_left(demo, tmp_path):
-    """The nodes that are there go on serving; nothing stays staged."""
+def test_refused_layout_change_is_reported_and_reverted(demo, tmp_path):
+    """The existing nodes keep serving, and nothing stays staged."""
     mark(tmp_path, "n1", "refuse")
     running = demo()
     running.until("err", "n1, n2, n3 cannot join: partition 1 holds data")
@@ -210,15 +210,15 @@ def test_layout_that_cannot_change_is_told_and_left(demo, tmp_path):
     assert asked(tmp_path)[-1].startswith("DELETE /v1/layout/stage")
 
 
-def test_death_of_one_is_told_and_changes_nothing(demo):
-    """No restart, no stop: the others' behaviour is what there is to see."""
+def test_death_of_one_node_is_reported_and_the_others_keep_running(demo):
+    """The demo neither restarts the node nor stops: the user wants to see how the others behave."""
     running = demo()
     pids = running.pids()
     os.kill(pids[1], signal.SIGKILL)
-    told = running.until(
+    notice = running.until(
         "err", r"node n2 has died \(SIGKILL\); the other nodes keep serving. Start it again:\n  (.*)\n"
     )
-    assert "--node-id n2" in told[1]
+    assert "--node-id n2" in notice[1]
     for number in (0, 2):
         address = Address("127.0.0.1", running.base_port + 10 * number + 1)
         assert Remote(address).get("/ready") == {"status": "ready"}
@@ -230,7 +230,7 @@ def test_death_of_one_is_told_and_changes_nothing(demo):
 
 
 def test_nodes_die_with_the_demo(demo):
-    """Killed without a chance to clean up, it leaves no process behind; a stopped node goes too."""
+    """Even after SIGKILL, the demo leaves no process behind, not even a paused node."""
     running = demo()
     pids = running.pids()
     os.kill(pids[2], signal.SIGSTOP)
@@ -239,8 +239,8 @@ def test_nodes_die_with_the_demo(demo):
     wait_gone(pids)
 
 
-def test_stopped_node_ends_at_the_first_signal(demo):
-    """SIGSTOP is what people try; a stop must not hang on it."""
+def test_paused_node_exits_at_the_first_signal(demo):
+    """Users try SIGSTOP on a node, and shutdown must not hang on it."""
     running = demo()
     pids = running.pids()
     os.kill(pids[0], signal.SIGSTOP)
@@ -251,7 +251,7 @@ def test_stopped_node_ends_at_the_first_signal(demo):
 
 
 def test_second_signal_does_not_wait(demo, tmp_path):
-    """Who presses Ctrl-C twice means it."""
+    """A second Ctrl-C kills the remaining nodes."""
     mark(tmp_path, "n2", "stubborn")
     running = demo()
     pids = running.pids()
@@ -263,8 +263,8 @@ def test_second_signal_does_not_wait(demo, tmp_path):
     wait_gone(pids)
 
 
-def test_node_that_does_not_start_ends_all(demo, tmp_path):
-    """A cluster that is not the one asked for is no cluster; the last line of the node's log says why."""
+def test_node_that_fails_to_start_stops_the_demo(demo, tmp_path):
+    """The demo does not run a partial cluster. It prints the last line of the node's log as the reason."""
     mark(tmp_path, "n2", "fail")
     running = demo()
     assert running.end() == 1
@@ -273,8 +273,8 @@ def test_node_that_does_not_start_ends_all(demo, tmp_path):
     )
 
 
-def test_cluster_that_cannot_be_formed_ends_all(demo, tmp_path):
-    """What failed is told in one line, and no node is left behind."""
+def test_failure_to_form_the_cluster_stops_the_demo(demo, tmp_path):
+    """The failure is reported in one line, and no node is left behind."""
     mark(tmp_path, "n1", "broken")
     running = demo()
     assert running.end() == 1
@@ -282,8 +282,8 @@ def test_cluster_that_cannot_be_formed_ends_all(demo, tmp_path):
     assert "Traceback" not in running.text["err"]
 
 
-def test_place_for_the_data_that_is_none(demo, tmp_path):
-    """The error names it, and no node runs."""
+def test_data_path_that_is_a_file_is_refused(demo, tmp_path):
+    """The error names the path, and no node runs."""
     (tmp_path / "file").touch()
     command = [sys.executable, "-c", RUN, str(tmp_path / "file"), "BASE_PORT", NODE]
     running = demo(command=command)
@@ -292,15 +292,16 @@ def test_place_for_the_data_that_is_none(demo, tmp_path):
 
 
 def test_directory_of_a_single_node_is_refused(sadik, tmp_path):
-    """Its data would neither be shown nor be safe from the mix."""
+    """The demo would not serve that node's data, and would mix its own files into it."""
     (tmp_path / "BIRTH").touch()
-    ran = sadik("demo", "--data", str(tmp_path))
-    assert (ran.code, "is the directory of a single node" in ran.err) == (2, True)
+    result = sadik("demo", "--data", str(tmp_path))
+    assert (result.code, "is the directory of a single node" in result.err) == (2, True)
 
 
 @pytest.mark.deep
-def test_who_writes_at_once_does_not_keep_the_cluster_from_forming(demo, tmp_path):
-    """Cause: the first node served alone until the layout was committed, which its data then forbade."""
+def test_early_write_does_not_keep_the_cluster_from_forming(demo, tmp_path):
+    """Regression: the first node served alone until the layout was committed, and its data then blocked the
+    commit."""
     words = [sys.executable, "-m", "sadik.cli.main", "demo", "--base-port", "BASE_PORT"]
     running = demo(command=[*words, "--data", str(tmp_path / "demo")])
     deadline = time.monotonic() + WAIT_S
@@ -317,8 +318,8 @@ def test_who_writes_at_once_does_not_keep_the_cluster_from_forming(demo, tmp_pat
 
 
 @pytest.mark.deep
-def test_real_cluster_serves_and_comes_back(demo, tmp_path):
-    """The whole way with the real program: any node answers, and a restart finds layout and data."""
+def test_real_cluster_serves_and_survives_a_restart(demo, tmp_path):
+    """End to end with the real program: any node answers, and a restart keeps the layout and the data."""
     words = [sys.executable, "-m", "sadik.cli.main", "demo", "--base-port", "BASE_PORT"]
     words += ["--data", str(tmp_path / "demo"), "--", "--partitions", "64"]
 
@@ -344,7 +345,7 @@ def test_real_cluster_serves_and_comes_back(demo, tmp_path):
     assert second.end() == 0
 
 
-def test_node_does_without_a_cluster_port_that_is_taken(tmp_path, capsys):
+def test_node_starts_without_its_redis_cluster_port_if_that_is_taken(tmp_path, capsys):
     """Programs that start the demo may have kept only three ports free for each node."""
     demo = Demo(2, str(tmp_path), base := free_ports(2), "never")
     with socket.create_server(("127.0.0.1", base + 13)):

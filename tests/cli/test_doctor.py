@@ -17,22 +17,24 @@ def url_of(call) -> str:
     return f"redis://127.0.0.1:{call('CONFIG', 'GET', 'port')[1].decode()}"
 
 
-def verdicts(ran) -> dict[str, str]:
+def verdicts(result) -> dict[str, str]:
     return {
-        name: finding["verdict"] for finding in json.loads(ran.out)["findings"] for name in finding["names"]
+        name: finding["verdict"]
+        for finding in json.loads(result.out)["findings"]
+        for name in finding["names"]
     }
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("version", VERSIONS)
-def test_findings_follow_the_use_of_a_server(sadik, tmp_path, version):
+def test_findings_reflect_how_the_server_is_used(sadik, tmp_path, version):
     with server(version, tmp_path, "--databases", "32", "--maxclients", "100") as call:
         url = url_of(call)
         call("HSET", "h", "a", 1)
         call("BGREWRITEAOF")
         for _ in range(2):
-            ran = sadik("doctor", "--redis", url, "--json")
-            assert (ran.code, verdicts(ran)) == (
+            result = sadik("doctor", "--redis", url, "--json")
+            assert (result.code, verdicts(result)) == (
                 0,
                 {"BGREWRITEAOF": "operations", "maxclients 100": "different"},
             )
@@ -40,9 +42,9 @@ def test_findings_follow_the_use_of_a_server(sadik, tmp_path, version):
         call("EVAL", "return 1", 0)
         call("CONFIG", "SET", "maxmemory-policy", "volatile-ttl")
         call("CONFIG", "SET", "hz", 50)
-        ran = sadik("--json", "doctor", "--redis", url)
-        assert ran.code == 1
-        assert verdicts(ran) == {
+        result = sadik("--json", "doctor", "--redis", url)
+        assert result.code == 1
+        assert verdicts(result) == {
             "BGREWRITEAOF": "operations",
             **dict.fromkeys(["SWAPDB", "database 20"], "missing"),
             **dict.fromkeys(
@@ -51,12 +53,12 @@ def test_findings_follow_the_use_of_a_server(sadik, tmp_path, version):
         }
 
 
-def test_config_may_be_denied(sadik, tmp_path):
+def test_doctor_works_if_config_get_is_denied(sadik, tmp_path):
     with server("redis-7.0", tmp_path, "--maxmemory-policy", "allkeys-lfu") as call:
         url = url_of(call)
         call("ACL", "SETUSER", "default", "-config")
-        ran = sadik("doctor", "--redis", url)
-    assert (ran.code, "rejects CONFIG GET" in ran.out, "allkeys-lfu" in ran.out) == (0, True, True)
+        result = sadik("doctor", "--redis", url)
+    assert (result.code, "rejects CONFIG GET" in result.out, "allkeys-lfu" in result.out) == (0, True, True)
 
 
 def test_the_advice_names_pages_and_options_that_exist():
@@ -67,7 +69,7 @@ def test_the_advice_names_pages_and_options_that_exist():
     assert options - {"redis", "json"} <= SETTINGS.keys()
 
 
-def test_keys_past_a_limit_and_job_queues_are_named(sadik, tmp_path):
+def test_keys_past_a_limit_and_job_queues_are_reported(sadik, tmp_path):
     with server("redis-7.0", tmp_path) as call:
         url = url_of(call)
         call("ZADD", "ranking", 1, "short", 2, "x" * 70_000)
@@ -75,9 +77,9 @@ def test_keys_past_a_limit_and_job_queues_are_named(sadik, tmp_path):
         call("SELECT", 1)
         call("HSET", "bull:{mail}:meta", "a", 1)
         assert sadik("doctor", "--redis", url, "--without-data").code == 0
-        ran = sadik("doctor", "--redis", url, "--json")
-        found = {name: one for name, one in verdicts(ran).items() if "database" in name}
-        assert (ran.code, found) == (
+        result = sadik("doctor", "--redis", url, "--json")
+        found = {name: verdict for name, verdict in verdicts(result).items() if "database" in name}
+        assert (result.code, found) == (
             1,
             {"key ranking of database 0": "missing", "BullMQ in database 0": "different"},
         )

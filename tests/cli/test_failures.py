@@ -1,4 +1,4 @@
-"""Every command that asks a node, at an address where there is none, or one that refuses."""
+"""How every command that contacts a node fails if the node is absent or refuses the request."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ COMMANDS = [command.name for command in (*values.COMMANDS, *cluster.COMMANDS)]
 
 
 @pytest.fixture
-def stranger() -> Iterator[str]:
-    """A server of another protocol; it closes on a POST without a word, as Redis does."""
+def foreign_server() -> Iterator[str]:
+    """A server that speaks another protocol. Like Redis, it closes the connection silently on a POST."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def answer() -> None:
@@ -39,11 +39,11 @@ def stranger() -> Iterator[str]:
             except OSError:
                 return
             with client:
-                asked = client.recv(1 << 16)
-                if not asked.startswith(b"POST"):
+                request = client.recv(1 << 16)
+                if not request.startswith(b"POST"):
                     client.sendall(b"-ERR unknown command\r\n")
-                elif asked.endswith(b"\r\n\r\n") and b"Content-Length: 0" not in asked:
-                    # Closed with unread bytes, the socket would reset the connection.
+                elif request.endswith(b"\r\n\r\n") and b"Content-Length: 0" not in request:
+                    # Closing the socket with unread bytes would reset the connection.
                     client.recv(1 << 16)
 
     thread = threading.Thread(target=answer)
@@ -54,33 +54,33 @@ def stranger() -> Iterator[str]:
     thread.join()
 
 
-def fails_in_one_line(ran, message):
-    assert (ran.code, ran.out) == (1, "")
-    assert ran.err.count("\n") == 1
-    assert message in ran.err
+def fails_in_one_line(result, message):
+    assert (result.code, result.out) == (1, "")
+    assert result.err.count("\n") == 1
+    assert message in result.err
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_missing_node_and_other_services_are_named(sadik, scripted, stranger, name):
-    """One line with the cause and what to do, and code 1: nothing was changed."""
+def test_missing_node_and_other_services_get_specific_errors(sadik, scripted, foreign_server, name):
+    """The error is one line with the cause and advice. Exit code 1 means that nothing was changed."""
     command = [name, *ARGUMENTS.get(name, [])]
     fails_in_one_line(sadik(*command, "--node", "127.0.0.1:1"), "Connection refused. Is the node running?")
     fails_in_one_line(
-        sadik(*command, "--node", stranger), "does not speak HTTP (--node must be a node's HTTP"
+        sadik(*command, "--node", foreign_server), "does not speak HTTP (--node must be a node's HTTP"
     )
-    scripted.answer = lambda asked: Answer(404 if asked.method == "GET" else 501, body=b"<html>")
+    scripted.answer = lambda request: Answer(404 if request.method == "GET" else 501, body=b"<html>")
     fails_in_one_line(sadik(*command), "unlike a Sadik node; is it the HTTP address of a node")
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_refusal_of_a_node_is_told_in_its_words(sadik, scripted, tmp_path, name):
-    """It wants a secret, or another one; or it is starting."""
+def test_refusal_by_a_node_is_reported_with_its_reason(sadik, scripted, tmp_path, name):
+    """The node requires a secret, rejects the given one, or is still starting."""
     command = [name, *ARGUMENTS.get(name, [])]
-    scripted.answer = lambda asked: problem(401, "NOAUTH", "this node wants its secret")
+    scripted.answer = lambda request: problem(401, "NOAUTH", "this node wants its secret")
     fails_in_one_line(sadik(*command), "requires authentication; give --secret-file")
     file = tmp_path / "secret"
     file.write_text('"correct horse battery"')
     message = "rejects this secret, which has quotes around it"
     fails_in_one_line(sadik(*command, "--secret-file", str(file)), message)
-    scripted.answer = lambda asked: problem(503, "LOADING", "the node cannot serve data", outcome="refused")
+    scripted.answer = lambda request: problem(503, "LOADING", "the node cannot serve data", outcome="refused")
     fails_in_one_line(sadik(*command), "sadik: the node cannot serve data")

@@ -1,4 +1,4 @@
-"""Processes of nodes on this machine."""
+"""Launching node processes on this machine."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from pathlib import Path
 
 from sadik.cli import launcher
 
-TELL = "import os, sys; print('first', file=sys.stderr); print(sorted(os.environ), file=sys.stderr)"
+PRINT_ENVIRONMENT = (
+    "import os, sys; print('first', file=sys.stderr); print(sorted(os.environ), file=sys.stderr)"
+)
 
 
 def test_first_node_has_no_seeds() -> None:
@@ -21,18 +23,20 @@ def test_first_node_has_no_seeds() -> None:
     ]
 
 
-def test_options_of_a_process_are_those_of_its_command(tmp_path: Path) -> None:
-    """A variable could be an option that nobody sees in the command."""
+def test_sadik_option_variables_are_not_passed_to_the_process(tmp_path: Path) -> None:
+    """A variable would be an option that is not visible on the command line."""
     log = tmp_path / "log"
     log.write_text("of the run before\n")
     environment = {"SADIK_SYNC": "never", "SADIK_KERNELS": "reference", "HOME": "/"}
-    process, began = launcher.start([sys.executable, "-c", TELL], log, environment=environment)
+    process, log_offset = launcher.start(
+        [sys.executable, "-c", PRINT_ENVIRONMENT], log, environment=environment
+    )
     assert process.wait(30) == 0
-    assert log.read_text()[began:].startswith("first\n")
-    told = launcher.last_line(log, began)
-    assert "SADIK_KERNELS" in told
-    assert "HOME" in told
-    assert "SADIK_SYNC" not in told
+    assert log.read_text()[log_offset:].startswith("first\n")
+    variables = launcher.last_line(log, log_offset)
+    assert "SADIK_KERNELS" in variables
+    assert "HOME" in variables
+    assert "SADIK_SYNC" not in variables
 
 
 def test_an_empty_log_has_no_last_line(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The program ``sadik`` as a whole: where it asks, how it fails, and its exit codes."""
+"""The ``sadik`` program as a whole: help, failures and exit codes."""
 
 from __future__ import annotations
 
@@ -44,50 +44,52 @@ from tests.cli.scripted_node import MEMBERS, Answer, is_one_line
         (["demo", "--sync", "often"], "Invalid value for '--sync'"),
     ],
 )
-def test_wrong_usage_is_one_line_and_code_2_and_asks_nobody(sadik, scripted, arguments, message):
-    """A slip must not reach the cluster."""
-    ran = sadik(*arguments)
-    assert (ran.code, ran.out) == (2, "")
-    assert is_one_line(ran.err)
-    assert message in ran.err
+def test_usage_error_is_one_line_exits_with_2_and_sends_no_request(sadik, scripted, arguments, message):
+    """A typo must not reach the cluster."""
+    result = sadik(*arguments)
+    assert (result.code, result.out) == (2, "")
+    assert is_one_line(result.err)
+    assert message in result.err
     assert scripted.asked == []
 
 
 def test_failures_are_json_too(sadik):
-    """A program that asked for JSON gets it, also where no node could say anything."""
-    ran = sadik("status", "--json", "--node", "127.0.0.1:1")
-    document = json.loads(ran.out)
+    """With --json the output is JSON, even if no node could be reached."""
+    result = sadik("status", "--json", "--node", "127.0.0.1:1")
+    document = json.loads(result.out)
     assert (document["code"], document["outcome"]) == ("UNREACHABLE", "refused")
-    assert is_one_line(ran.err)
+    assert is_one_line(result.err)
 
 
-def test_answer_that_nobody_can_take_is_one_line(scripted):
-    """Standard output on a full disk: the write was done, and its context is lost."""
+def test_unwritable_output_is_a_one_line_error(scripted):
+    """Standard output is on a full disk: the write was applied, but its context is lost."""
     scripted.on("PUT", "/v1/kv/0/key", Answer(204, headers={"X-Sadik-Context": "abc"}))
     command = [sys.executable, "-m", "sadik.cli.main", "--node", scripted.address, "put", "key", "value"]
     with open("/dev/full", "wb") as full:
-        ran = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
-    assert ran.stderr == "sadik: cannot write the output: No space left on device\n"
-    assert ran.returncode == 3
+        result = subprocess.run(
+            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
+        )
+    assert result.stderr == "sadik: cannot write the output: No space left on device\n"
+    assert result.returncode == 3
 
 
 def test_bare_program_shows_its_commands(sadik):
     """The first thing anyone types."""
-    ran = sadik()
-    assert ran.code == 0
+    result = sadik()
+    assert result.code == 0
     for name in (
         *("status", "members", "ring", "plan", "commit", "join", "leave", "weight", "get", "put", "delete"),
         *("explain", "hints", "repair", "demo"),
     ):
-        assert f"\n  {name} " in ran.out
+        assert f"\n  {name} " in result.out
 
 
 def test_every_command_has_help(sadik):
-    """--help works everywhere, with the shared options where a node is asked."""
+    """Commands that contact a node also list the shared options."""
     for name in ("status", "get", "repair"):
-        ran = sadik(name, "--help")
-        assert ran.code == 0
-        assert "--node HOST:PORT" in ran.out
+        result = sadik(name, "--help")
+        assert result.code == 0
+        assert "--node HOST:PORT" in result.out
 
 
 def invoke(*arguments, **environment):
@@ -98,11 +100,11 @@ def invoke(*arguments, **environment):
     )
 
 
-def test_terminal_without_the_letters_gets_their_numbers(scripted):
-    """No traceback in a locale that knows ASCII alone."""
+def test_non_ascii_characters_are_escaped_on_an_ascii_terminal(scripted):
+    """An ASCII-only locale must not cause a traceback."""
     scripted.on("GET", "/v1/status", {"node": "n\u00f6"})
-    ran = invoke("--node", scripted.address, "status", PYTHONIOENCODING="ascii")
-    assert (ran.returncode, ran.stdout.strip()) == (0, r"node  n\xf6")
+    result = invoke("--node", scripted.address, "status", PYTHONIOENCODING="ascii")
+    assert (result.returncode, result.stdout.strip()) == (0, r"node  n\xf6")
 
 
 def test_version_is_that_of_the_package():
@@ -110,8 +112,8 @@ def test_version_is_that_of_the_package():
     assert (result.returncode, result.stdout) == (0, f"sadik {package.__version__}\n")
 
 
-def test_reader_that_has_enough_is_no_error_message(scripted):
-    """``sadik members | head -0`` ends in silence."""
+def test_broken_pipe_prints_no_error(scripted):
+    """``sadik members | head -0`` exits silently."""
     scripted.on("GET", "/v1/members", {"members": MEMBERS["members"] * 3000})
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SADIK_")}
     command = [sys.executable, "-m", "sadik.cli.main", "--json", "--node", scripted.address, "members"]
@@ -136,12 +138,12 @@ def test_program_does_not_load_the_server():
 
 
 def test_interrupt_is_one_line(sadik, scripted, monkeypatch):
-    """Ctrl-C is no traceback."""
+    """Ctrl-C prints no traceback."""
 
     def interrupted(*arguments, **more):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Remote, "get", interrupted)
-    ran = sadik("status")
-    assert (ran.code, ran.err.strip()) == (130, "sadik: interrupted")
+    result = sadik("status")
+    assert (result.code, result.err.strip()) == (130, "sadik: interrupted")
     assert main(["--version"]) == 0

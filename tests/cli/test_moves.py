@@ -1,4 +1,4 @@
-"""``sadik moves`` and ``sadik commit --wait``: how data moves, as people and scripts follow it."""
+"""``sadik moves`` and ``sadik commit --wait``: following a rebalancing, interactively and from scripts."""
 
 from __future__ import annotations
 
@@ -17,30 +17,31 @@ from tests.cli.scripted_node import LAYOUT, MOVED, MOVES, Answer, problem, rows
 
 
 @pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other at once."""
+def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Poll with almost no delay."""
     monkeypatch.setattr(moves, "_POLL_S", 0.01)
 
 
-def test_progress_and_the_nodes_it_concerns_are_shown(sadik, scripted, monkeypatch):
-    """In 80 columns, also where the numbers are large; a node that neither gets nor gives is left out."""
+def test_progress_and_the_nodes_involved_are_shown(sadik, scripted, monkeypatch):
+    """The output fits 80 columns even with large numbers. A node that neither sends nor receives is
+    omitted."""
     monkeypatch.setenv("COLUMNS", "80")
     limited = {**MOVES, "waits_for": "node n3 is down", "bytes_per_second_max": 100 << 20}
     scripted.on("GET", "/v1/moves", limited)
-    ran = sadik("moves")
-    assert ran.code == 0
-    lines = ran.out.splitlines()
+    result = sadik("moves")
+    assert result.code == 0
+    lines = result.out.splitlines()
     assert max(map(len, lines)) <= 80
-    told = "layout 3, copying: 4,000 of 16,000 partitions, 250.0 GiB of 1000.0 GiB, 100.0 MiB/s"
-    assert " ".join(lines[:2]).replace("  ", " ") == told
+    expected = "layout 3, copying: 4,000 of 16,000 partitions, 250.0 GiB of 1000.0 GiB, 100.0 MiB/s"
+    assert " ".join(lines[:2]).replace("  ", " ") == expected
     assert lines[2].endswith(" 25%, 2h 8m left")
     assert lines[3:5] == ["waiting: node n3 is down", "limit: 100.0 MiB/s for each node"]
     assert [line.split()[0] for line in lines[5:]] == ["node", "n4"]
     assert lines[6].split()[1:4] == ["yes", "4,000/16,000", "1,234,567,890"]
 
 
-def test_what_is_wrong_with_a_node_is_told(sadik, scripted):
-    """Also of one that is down, of which nothing else is known."""
+def test_errors_of_nodes_are_shown(sadik, scripted):
+    """This includes a node that is down, about which nothing else is known."""
     down = {**MOVES["nodes"][0], "node": "n3", "up": False, "error": "node n3 is down"}
     scripted.on("GET", "/v1/moves", {**MOVES, "nodes": [down]})
     assert sadik("moves").out.splitlines()[-1] == "n3: node n3 is down"
@@ -49,50 +50,50 @@ def test_what_is_wrong_with_a_node_is_told(sadik, scripted):
     assert (first, head[0], row[:2]) == (["layout", "3,", "copying"], "node", ["n3", "no"])
 
 
-def test_rest_of_a_move_is_told_in_words(sadik, scripted):
-    """What the old replicas still have, and the end."""
+def test_cleanup_and_completion_of_a_rebalancing_are_described(sadik, scripted):
+    """The cleanup phase shows how many partitions the former replicas still hold."""
     surplus = [{**MOVES["nodes"][0], "surplus": 12}]
     scripted.on("GET", "/v1/moves", {**MOVED, "running": True, "nodes": surplus}, MOVED)
-    told = "layout 3, settled: 12 partitions to delete on their old nodes"
-    assert sadik("moves").out.splitlines()[0] == told
+    expected = "layout 3, settled: 12 partitions to delete on their old nodes"
+    assert sadik("moves").out.splitlines()[0] == expected
     assert (
         sadik("moves").out == "layout 3: no rebalancing in progress; 1,234,567,890 keys copied, 1000.0 GiB\n"
     )
 
 
-def test_limit_is_written_as_other_sizes_are(sadik, scripted):
-    """And what the nodes would refuse is not even asked."""
+def test_rate_limit_accepts_size_units(sadik, scripted):
+    """An invalid limit is refused without a request."""
     scripted.on("POST", "/v1/moves", MOVES)
     scripted.on("GET", "/v1/moves", MOVES)
     assert sadik("moves", "--rate-max", "50MiB").code == 0
     assert scripted.asked[0].json() == {"bytes_per_second_max": 50 << 20}
-    ran = sadik("moves", "--rate-max", "fast")
-    assert (ran.code, ran.err.startswith("sadik: --rate-max must be ")) == (2, True)
+    result = sadik("moves", "--rate-max", "fast")
+    assert (result.code, result.err.startswith("sadik: --rate-max must be ")) == (2, True)
     assert len(scripted.asked) == 2
 
 
-def test_watching_ends_with_the_move(sadik, scripted):
-    """One answer in the end, for programs too; the way there is no part of it."""
+def test_watch_returns_when_the_rebalancing_ends(sadik, scripted):
+    """Only the final state is printed, in JSON too."""
     scripted.on("GET", "/v1/moves", MOVES, MOVES, MOVED)
-    ran = sadik("moves", "--watch", "--json")
-    assert (ran.code, json.loads(ran.out), ran.err) == (0, MOVED, "")
+    result = sadik("moves", "--watch", "--json")
+    assert (result.code, json.loads(result.out), result.err) == (0, MOVED, "")
     assert sadik("moves", "--watch") == (0, f"{tables.moved(MOVED)}\n", "")
 
 
-def test_commit_waits_for_the_data(sadik, scripted, monkeypatch):
-    """The layout comes first: it is committed whatever becomes of the wait. A line now and then for logs."""
+def test_commit_wait_follows_the_rebalancing(sadik, scripted, monkeypatch):
+    """The layout is printed first: it is committed however the wait ends. Progress lines follow for logs."""
     monkeypatch.setattr(moves, "_LINE_S", 0.0)
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     scripted.on("GET", "/v1/moves", MOVES, MOVED)
-    ran = sadik("commit", "3", "--wait")
-    assert (ran.code, ran.out.splitlines()[0][:9]) == (0, "layout 2:")
-    first, last = ran.err.splitlines()
+    result = sadik("commit", "3", "--wait")
+    assert (result.code, result.out.splitlines()[0][:9]) == (0, "layout 2:")
+    first, last = result.err.splitlines()
     assert first.startswith("layout 3, copying: 4,000 of 16,000 partitions")
     assert last == "layout 3: no rebalancing in progress; 1,234,567,890 keys copied, 1000.0 GiB"
 
 
-def test_node_that_is_away_for_a_moment_does_not_end_the_wait(sadik, scripted):
-    """It may start again; the others go on moving."""
+def test_briefly_unreachable_node_does_not_end_the_wait(sadik, scripted):
+    """The node may be restarting while the others continue the rebalancing."""
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     away = problem(503, "UNAVAILABLE", "starting")
     scripted.on("GET", "/v1/moves", MOVES, Answer(cut=True), away, MOVES, MOVED)
@@ -107,34 +108,34 @@ def test_node_that_is_away_for_a_moment_does_not_end_the_wait(sadik, scripted):
         (problem(503, "UNAVAILABLE", "nobody answers"), "nobody answers"),
     ],
 )
-def test_move_that_stands_still_ends_the_wait(sadik, scripted, monkeypatch, answer, reason):
-    """With code 1 and the reason, so that a script does not hang until somebody looks."""
+def test_stalled_rebalancing_ends_the_wait(sadik, scripted, monkeypatch, answer, reason):
+    """It exits with 1 and the reason, so that a script does not hang indefinitely."""
     monkeypatch.setattr(moves, "_TIMEOUT_S", 0.1)
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     scripted.on("GET", "/v1/moves", MOVES, answer)
-    ran = sadik("commit", "3", "--wait")
-    assert ran.code == 1
+    result = sadik("commit", "3", "--wait")
+    assert result.code == 1
     rest = "Rebalancing resumes automatically when it can."
-    assert ran.err == f"no progress for five minutes: {reason}. {rest}\n"
+    assert result.err == f"no progress for five minutes: {reason}. {rest}\n"
 
 
-def test_layout_that_was_taken_back_is_not_called_done(sadik, scripted):
-    """Going back makes a version of its own."""
+def test_reverted_layout_is_not_reported_as_done(sadik, scripted):
+    """A revert creates a new layout version."""
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     scripted.on("GET", "/v1/moves", MOVES, {**MOVED, "version": 4})
-    ran = sadik("commit", "3", "--wait")
-    assert (ran.code, ran.err) == (1, "layout 4 has replaced layout 3\n")
+    result = sadik("commit", "3", "--wait")
+    assert (result.code, result.err) == (1, "layout 4 has replaced layout 3\n")
 
 
-def test_node_that_does_not_know_moves_ends_the_wait(sadik, scripted):
-    """An older version: no patience helps."""
+def test_node_without_the_moves_endpoint_ends_the_wait(sadik, scripted):
+    """The node runs an older version, so waiting cannot help."""
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
-    ran = sadik("commit", "3", "--wait")
-    assert (ran.code, "is it running an older version?" in ran.err) == (1, True)
+    result = sadik("commit", "3", "--wait")
+    assert (result.code, "is it running an older version?" in result.err) == (1, True)
 
 
-def test_terminal_shows_a_bar_and_interrupting_it_says_that_the_move_goes_on(scripted):
-    """Ctrl-C is a look away, no order to the cluster."""
+def test_interrupting_the_progress_bar_says_that_the_rebalancing_continues(scripted):
+    """Ctrl-C only stops watching, and sends no command to the cluster."""
     scripted.on("GET", "/v1/moves", MOVES)
     ours, theirs = pty.openpty()
     environment = {**os.environ, "SADIK_NODE": scripted.address, "COLUMNS": "120", "TERM": "xterm"}
@@ -145,7 +146,7 @@ def test_terminal_shows_a_bar_and_interrupting_it_says_that_the_move_goes_on(scr
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=theirs,
-        # Whoever runs the tests in the background has it ignored, and so would this process.
+        # If the tests run in the background, SIGINT is ignored, and the child would inherit that.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as process:
         os.close(theirs)
@@ -158,4 +159,4 @@ def test_terminal_shows_a_bar_and_interrupting_it_says_that_the_move_goes_on(scr
         assert process.wait() == 130
     os.close(ours)
     assert b"rebalancing continues" in seen
-    assert [asked.method for asked in scripted.asked] == ["GET"] * len(scripted.asked)
+    assert [request.method for request in scripted.asked] == ["GET"] * len(scripted.asked)

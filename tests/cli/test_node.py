@@ -33,7 +33,7 @@ def refuse(config):
 
 
 def test_good_options_reach_the_node_once():
-    """What the node is built from is exactly what was asked for, and its code is the program's."""
+    """The node gets exactly the requested configuration, and its exit code becomes the program's."""
     seen = []
     code = main(
         ["--data", "/d", "--sync", "always", "--insecure", "--resp", "[::]:0"],
@@ -46,7 +46,7 @@ def test_good_options_reach_the_node_once():
     assert str(config.resp.listen) == "[::]:0"
 
 
-def test_flag_can_take_back_what_a_variable_gave():
+def test_flag_overrides_an_environment_variable():
     """--no-insecure wins over SADIK_INSECURE=1."""
     seen = []
     assert (
@@ -74,7 +74,7 @@ def test_flag_can_take_back_what_a_variable_gave():
         ([], {"SADIK_SYNC": "often"}, "SADIK_SYNC must be one of always, interval, never, not 'often'"),
     ],
 )
-def test_bad_options_are_one_line_and_code_2(arguments, environment, message, capsys):
+def test_bad_options_print_one_line_and_exit_with_2(arguments, environment, message, capsys):
     """A service manager shows one line, so that line must say it all."""
     assert main(arguments, environment=environment, run=refuse) == 2
     output, error = capsys.readouterr()
@@ -109,7 +109,7 @@ def test_bad_options_are_one_line_and_code_2(arguments, environment, message, ca
     ],
 )
 def test_failures_have_codes_and_one_line(error, code, message, capsys):
-    """Each reason that an operator treats differently has a code of its own, and none shows a traceback."""
+    """Each cause that an operator handles differently has its own exit code, and none prints a traceback."""
 
     def run(config):
         raise error
@@ -120,7 +120,7 @@ def test_failures_have_codes_and_one_line(error, code, message, capsys):
     assert text.count("\n") == 1
 
 
-def test_traceback_is_there_for_those_who_debug(capsys):
+def test_traceback_is_printed_at_log_level_debug(capsys):
     def run(config):
         raise RuntimeError("a bug")
 
@@ -140,8 +140,8 @@ def test_help_names_every_option_with_its_default():
         if option.default not in (None, (), False):
             assert f"default: {option.spell(option.default)}" in text
         assert f"{option.group}:" in text
-    places = [text.index(f"{group}:") for group in ("Node", "Redis protocol (RESP)", "HTTP", "General")]
-    assert places == sorted(places)
+    offsets = [text.index(f"{group}:") for group in ("Node", "Redis protocol (RESP)", "HTTP", "General")]
+    assert offsets == sorted(offsets)
 
 
 def invoke(*arguments, **environment):
@@ -162,7 +162,7 @@ def test_version_is_that_of_the_package():
 
 
 def test_process_reports_a_bad_variable():
-    """The whole way through a real process: variable, line, exit code."""
+    """End to end in a real process: the variable, the error line and the exit code."""
     result = invoke(SADIK_RESP="7379")
     assert (result.returncode, result.stdout) == (2, "")
     assert result.stderr == "sadik-node: SADIK_RESP must be HOST:PORT, not '7379'\n"
@@ -181,15 +181,13 @@ def test_help_does_not_load_the_server():
 
 
 def test_every_line_of_a_json_log_is_json(tmp_path):
-    """Cause: the line that says "ready", and the one that says why a node ends, were text. Cure: whoever
-    reads the log as JSON reads these, too.
-    """
+    """Regression: the ready line and the line with the reason for exiting were plain text."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        given = ["--log-format", "json", "--data", str(tmp_path / "data"), "--peer", "127.0.0.1:0"]
-        given += ["--http", "127.0.0.1:0", "--resp", address]
+        arguments = ["--log-format", "json", "--data", str(tmp_path / "data"), "--peer", "127.0.0.1:0"]
+        arguments += ["--http", "127.0.0.1:0", "--resp", address]
         ended = subprocess.run(
-            [sys.executable, "-m", "sadik.cli.node", *given],
+            [sys.executable, "-m", "sadik.cli.node", *arguments],
             capture_output=True,
             text=True,
             timeout=60,
@@ -200,7 +198,7 @@ def test_every_line_of_a_json_log_is_json(tmp_path):
     assert last["message"].startswith(f"sadik-node: cannot listen on {address}: address already in use")
 
 
-def test_ready_line_is_in_the_log_whatever_its_level(capfd):
+def test_ready_line_is_logged_at_every_log_level(capfd):
     announce("sadik-node ready: node=n1", LogConfig(format="json", level="error"))
     announce("sadik-node ready: node=n1", LogConfig(level="error"))
     first, second = capfd.readouterr().err.splitlines()

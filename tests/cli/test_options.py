@@ -26,7 +26,6 @@ from sadik.settings import Address
 
 
 def test_flag_beats_variable_beats_file_beats_default(tmp_path):
-    """One option, four sources: the nearer one to the operator's hand wins."""
     file = tmp_path / "sadik.toml"
     file.write_text('sync = "never"\nsync_interval_ms = 30\nresp = "127.0.0.1:1"\n')
     environment = {"SADIK_SYNC": "always", "SADIK_SYNC_INTERVAL_MS": "20"}
@@ -39,7 +38,7 @@ def test_flag_beats_variable_beats_file_beats_default(tmp_path):
 
 @pytest.mark.parametrize("name", sorted(SETTINGS))
 def test_every_option_is_read_from_each_source(name, tmp_path):
-    """One set of names: what one source can set, each can, and to the same value."""
+    """All sources share one set of names, and parse a setting to the same value."""
     option = SETTINGS[name]
     secret = tmp_path / "secret"
     secret.write_text("0123456789abcdef\n")
@@ -67,7 +66,7 @@ def test_every_option_is_read_from_each_source(name, tmp_path):
 
 
 def test_toml_takes_native_types_and_hyphens(tmp_path):
-    """A file may say 16 without quotes, true, and lists; hyphens read as in the flag."""
+    """A file may use bare numbers, booleans and lists. Keys may have hyphens, as flags do."""
     file = tmp_path / "sadik.toml"
     file.write_text('sync-interval-ms = 16\ninsecure = true\nseed-node = ["a:1", "b:2"]\n')
     assert from_toml(str(file)) == {
@@ -77,8 +76,8 @@ def test_toml_takes_native_types_and_hyphens(tmp_path):
     }
 
 
-def test_toml_may_have_headings(tmp_path):
-    """Those of its components; a key means the option of its own component."""
+def test_toml_may_have_a_section_for_each_component(tmp_path):
+    """A key in a section refers to the option of that component."""
     file = tmp_path / "sadik.toml"
     file.write_text(
         'sync = "never"\n[node]\nnode_id = "n1"\nresp-connections-max = 7\n[http]\nlisten = "a:1"\n'
@@ -117,8 +116,7 @@ def test_toml_may_have_headings(tmp_path):
         ("seed_node = [7]\n", "seed_node in FILE must be HOST:PORT, not '7'"),
     ],
 )
-def test_toml_refuses_with_the_place(tmp_path, text, message):
-    """The line tells which file and key, so it can be mended without a search."""
+def test_toml_error_names_the_file_and_key(tmp_path, text, message):
     file = tmp_path / "sadik.toml"
     file.write_text(text)
     with pytest.raises(InvalidRequest) as caught:
@@ -130,8 +128,8 @@ def test_toml_refuses_with_the_place(tmp_path, text, message):
 @pytest.mark.parametrize(
     "line", ["data = /srv", "resp = 0.0.0.0:7379", "horizon_ms = 10d", "insecure = True", "node-id=n1"]
 )
-def test_value_without_quotes_is_told_as_such(tmp_path, line):
-    """Files of variables need none, so they are often forgotten."""
+def test_unquoted_value_gets_a_specific_error(tmp_path, line):
+    """Environment files need no quotes, so they are often forgotten."""
     file = tmp_path / "sadik.toml"
     file.write_text(f"sync = 'never'\n{line}\n")
     with pytest.raises(InvalidRequest, match=r"at line 2, .*; a value that is not a number needs quotes$"):
@@ -139,7 +137,7 @@ def test_value_without_quotes_is_told_as_such(tmp_path, line):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_toml_is_read_as_editors_of_other_systems_write_it(tmp_path, encoding):
+def test_toml_with_a_bom_and_crlf_is_accepted(tmp_path, encoding):
     """PowerShell and Notepad put a byte order mark first, and end lines with CR LF."""
     file = tmp_path / "sadik.toml"
     file.write_bytes('sync = "never"\r\ndata = "/données"\r\n'.encode(encoding))
@@ -148,8 +146,8 @@ def test_toml_is_read_as_editors_of_other_systems_write_it(tmp_path, encoding):
 
 @pytest.mark.parametrize("name", sorted(SETTINGS))
 @pytest.mark.parametrize("form", ["{}\r", ' "{}" ', "'{}'\r"])
-def test_what_files_of_variables_leave_around_a_value_does_not_count(name, form, tmp_path):
-    """Docker takes each line as it is, with its quotes and the CR of other systems."""
+def test_quotes_and_whitespace_around_an_environment_value_are_stripped(name, form, tmp_path):
+    """Docker passes each line of an env file verbatim, including quotes and a Windows CR."""
     option = SETTINGS[name]
     text = {
         "address": "[::1]:5",
@@ -166,16 +164,15 @@ def test_what_files_of_variables_leave_around_a_value_does_not_count(name, form,
     assert from_environment({variable_of(name): form.format(text)}) == {name: parse(option, text)}
 
 
-def test_toml_of_an_old_code_page_names_its_line(tmp_path):
-    """And what to do about it."""
+def test_toml_that_is_not_utf8_is_refused_with_the_line_number(tmp_path):
     file = tmp_path / "sadik.toml"
     file.write_bytes('sync = "never"\ndata = "/données"\n'.encode("cp1252"))
     with pytest.raises(InvalidRequest, match=r"sadik\.toml is not valid UTF-8 \(line 2\)$"):
         from_toml(str(file))
 
 
-def test_empty_file_is_no_configuration(tmp_path):
-    """It is what a full disk leaves; a new node in the default directory is not what was asked for."""
+def test_empty_config_file_is_refused(tmp_path):
+    """A full disk can leave an empty file, which must not start a new node in the default directory."""
     file = tmp_path / "sadik.toml"
     file.write_bytes(b"\n")
     with pytest.raises(InvalidRequest, match=r"sadik\.toml is empty"):
@@ -185,7 +182,7 @@ def test_empty_file_is_no_configuration(tmp_path):
 
 
 def test_missing_file_is_refused():
-    """A configuration that is not there is not the default configuration."""
+    """A missing file must not fall back to the default configuration."""
     with pytest.raises(InvalidRequest, match=r"--config: cannot read /nowhere/sadik\.toml: No such file"):
         from_toml("/nowhere/sadik.toml")
 
@@ -203,13 +200,13 @@ def test_missing_file_is_refused():
     ],
 )
 def test_unknown_variable_is_refused_with_the_nearest_name(variable, hint):
-    """A misspelt limit must not be a limit that is silently absent."""
+    """A misspelt limit must not be silently ignored."""
     with pytest.raises(InvalidRequest) as caught:
         from_environment({variable: "7000"})
     assert str(caught.value) == f"unknown environment variable {variable}{hint}"
 
 
-def test_variables_of_others_are_passed_over():
+def test_unrelated_variables_are_ignored():
     """The build's own variables, and those Kubernetes sets for services called sadik and sadik-resp."""
     environment = {
         "PATH": "/bin",
@@ -255,8 +252,7 @@ def test_empty_variable_is_not_set():
         ("insecure", "TRUE", True),
     ],
 )
-def test_text_is_read_with_units(name, text, value):
-    """What people write for sizes and times, exactly."""
+def test_sizes_and_durations_are_parsed_with_units(name, text, value):
     assert parse(SETTINGS[name], text) == value
 
 
@@ -287,14 +283,14 @@ def test_text_that_is_not_a_value_is_refused(name, text):
 
 
 @pytest.mark.parametrize("text", ["32 MB", "32mb", "32M"])
-def test_unit_of_two_sizes_is_refused_with_both(text):
+def test_ambiguous_size_unit_is_refused_with_both_alternatives(text):
     with pytest.raises(InvalidRequest, match=r"write 32MiB, or 32000000 for powers of 1000$"):
         parse(SETTINGS["value_bytes_max"], text)
 
 
 @given(st.sampled_from(sorted(SETTINGS)), st.data())
-def test_spelled_numbers_read_back(name, data):
-    """The defaults in --help are what one may type."""
+def test_formatted_numbers_parse_back(name, data):
+    """The defaults shown in --help are valid input."""
     option = SETTINGS[name]
     if option.kind in ("bytes", "milliseconds", "count"):
         value = data.draw(st.integers(option.low, option.high))
@@ -313,8 +309,9 @@ def test_spelled_numbers_read_back(name, data):
     ],
 )
 def test_secret_is_the_same_whatever_editor_saved_it(tmp_path, content, secret):
-    """Cause: a byte order mark or an empty line of one node's file made another secret of it. Cure: they do
-    not count in text; any other bytes are taken as they are.
+    """Regression: a byte order mark or an empty line in one node's file gave it a different secret.
+
+    Both are now ignored in a text file. Any other bytes are taken verbatim.
     """
     file = tmp_path / "secret"
     file.write_bytes(content)
@@ -324,7 +321,7 @@ def test_secret_is_the_same_whatever_editor_saved_it(tmp_path, content, secret):
 @pytest.mark.parametrize("path", ['"/etc/secret"', "/etc/secret\r", "$HOME/secret"])
 @pytest.mark.parametrize("source", ["flag", "file"])
 def test_every_path_is_checked_by_one_rule(tmp_path, path, source):
-    """Wherever it stands, and whatever it is for: data, secret, configuration."""
+    """The rule applies in every source and to every path: data, secret and configuration."""
     file = tmp_path / "sadik.toml"
     file.write_text("".join(f"{name} = {json.dumps(path)}\n" for name in ("secret_file", "data")))
     calls = {
@@ -336,8 +333,8 @@ def test_every_path_is_checked_by_one_rule(tmp_path, path, source):
             call()
 
 
-def test_secret_loses_one_line_end_and_never_shows(tmp_path):
-    """Editors add a line end; a secret in a log or an error would be one no more."""
+def test_secret_loses_its_line_ending_and_is_never_printed(tmp_path):
+    """Editors add a line ending. A secret must not leak into a log or an error message."""
     file = tmp_path / "secret"
     file.write_bytes(b"correct horse battery\r\n")
     config = build(collect({"secret_file": str(file)}, {}, None))
@@ -358,8 +355,9 @@ def test_flag_names_follow_from_option_names():
     assert StorageConfig().sync == SETTINGS["sync"].default
 
 
-def test_variables_of_the_other_command_are_passed_over_or_named(tmp_path):
-    """Both run in one shell. A user's password is no secret of nodes, and a CA alone encrypts nothing."""
+def test_variables_of_the_sadik_cli_are_ignored_or_refused_with_a_reason(tmp_path):
+    """Both programs run in one shell. A user's password is not the secret, and a CA alone encrypts
+    nothing."""
     for option in session.options(first=True):
         if option.envvar:
             assert option.envvar in _NOT_OPTIONS or option.envvar in map(variable_of, SETTINGS)

@@ -37,14 +37,14 @@ SAFE_FIELDS = re.compile(
 
 
 def pasted(text):
-    """The arguments that a shell passes for a printed command."""
+    """Return the arguments that a shell passes for a printed command."""
     script = b'sadik() { printf "%s\\0" "$@"; }; ' + text.encode()
     output = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
     return [os.fsdecode(word) for word in output.split(b"\0")[:-1]]
 
 
 def messages():
-    """The place and text of each string that can be printed at run time. Fields are between { and }."""
+    """Yield the location and text of each string that can be printed at run time, with fields in braces."""
     for path in Path(package.__file__).parent.rglob("*.py"):
         # The simulator only reads messages.
         if "sadik " not in (source := path.read_text()) or path.parent.parent.name == "sim":
@@ -66,17 +66,21 @@ def messages():
 def test_every_command_in_a_message_can_get_options_and_quotes_its_names():
     program = command()
     commands = {name: program.get_command(None, name) for name in program.list_commands(None)}
-    remote = ["bucket", "user", *(name for name, one in commands.items() if isinstance(one, RemoteCommand))]
+    remote = [
+        "bucket",
+        "user",
+        *(name for name, subcommand in commands.items() if isinstance(subcommand, RemoteCommand)),
+    ]
     found = []
-    for place, text in messages():
+    for location, text in messages():
         starts = {match.end() for match in COMMAND_START.finditer(text.replace("sadik {", "sadik x"))}
         for match in re.finditer(rf"\b(sadik) (?:{'|'.join(remote)}|\{{)[^`]*", text):
             # A string that is only a command gets its backticks from its caller.
             if match.start() and match.end(1) not in starts:
-                found.append(f"{place}: put `{match[0]}` between backticks")
+                found.append(f"{location}: put `{match[0]}` between backticks")
             fields = re.findall(r"\{(.*?)\}", match[0])
             found += [
-                f"{place}: quote {field} with sadik.shell"
+                f"{location}: quote {field} with sadik.shell"
                 for field in fields
                 if not SAFE_FIELDS.fullmatch(field)
             ]
@@ -89,15 +93,17 @@ def test_printed_commands_reach_the_same_node_bucket_and_key(sadik, scripted, mo
     (secret := tmp_path / "my  secret").write_text("a-long-secret-text")
     options, word = ["--node", scripted.address, "--secret-file", str(secret)], os.fsdecode(name)
     wrong_type = problem(409, "WRONGTYPE", "", path="/v1/hashes/b/k", holds="hash")
-    scripted.answer = lambda asked: {"PUT": wrong_type, "GET": values(b"v")}.get(asked.method, Answer(204))
+    scripted.answer = lambda request: {"PUT": wrong_type, "GET": values(b"v")}.get(
+        request.method, Answer(204)
+    )
     error = sadik("put", *options, "--bucket", word, "--", word, "value").err
     assert "a-long-secret-text" not in error
     for printed in re.findall(r"`(.*?)`", error):
         sadik(*pasted(printed))
-    assert [asked.method for asked in scripted.asked] == ["PUT", "GET", "DELETE"]
-    assert len({(asked.path, asked.headers["authorization"]) for asked in scripted.asked}) == 1
+    assert [request.method for request in scripted.asked] == ["PUT", "GET", "DELETE"]
+    assert len({(request.path, request.headers["authorization"]) for request in scripted.asked}) == 1
 
-    scripted.answer = lambda asked: Answer(document={})
+    scripted.answer = lambda request: Answer(document={})
     assert sadik(*options, *pasted(together_command(name))).code == 0
     assert scripted.asked[-1].path.split("/")[-1] == scripted.asked[0].path.split("/")[-1]
 
@@ -109,18 +115,18 @@ def test_restore_names_its_backup_and_the_flushed_bucket(name):
     assert pasted(printed) == ["import", "./-my backup", "--from-bucket", os.fsdecode(name)]
 
 
-def test_name_with_a_zero_byte_is_never_cut_to_another_name():
+def test_name_with_a_nul_byte_is_escaped_and_not_truncated():
     assert quoted(b"carts\0old") == "carts%00old"
 
 
-def test_options_reach_answers_notes_and_errors_unwrapped(sadik, scripted, monkeypatch):
+def test_printed_commands_include_the_node_option_and_are_not_wrapped(sadik, scripted, monkeypatch):
     monkeypatch.setenv("COLUMNS", "40")
-    trouble = {
+    node_down = {
         "level": "warning",
         "text": "n3 is down",
         "advice": "Run `sadik leave n3` and `sadik remove n3`",
     }
-    scripted.on("GET", "/v1/overview", {"troubles": [trouble], "nodes": []})
+    scripted.on("GET", "/v1/overview", {"troubles": [node_down], "nodes": []})
     scripted.on("GET", "/v1/members", MEMBERS)
     scripted.on("GET", "/v1/layout/plan", PLAN)
     scripted.on("DELETE", "/v1/kv/0/key", Answer(204))
@@ -140,7 +146,7 @@ def test_options_reach_answers_notes_and_errors_unwrapped(sadik, scripted, monke
         assert f"sadik {printed}" in "".join(sadik(*arguments.split())[1:])
 
 
-def test_terminal_shows_names_as_options_take_them(sadik, on_terminal, scripted):
+def test_terminal_shows_names_shell_quoted(sadik, on_terminal, scripted):
     scripted.on("GET", "/v1/buckets", {"buckets": ["carts", "my%20carts", "%FF"]})
     assert on_terminal("bucket", "list").out == "carts\n'my carts'\n$'\\xff'\n"
     assert sadik("bucket", "list").out == "carts\nmy carts\n\\xff\n"

@@ -1,4 +1,4 @@
-"""``sadik record`` at real nodes: one trace of all of them, its ends, and who may ask for it."""
+"""``sadik record`` against real nodes: one merged trace, how a recording ends, and who may start one."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ SECRET = b"0123456789abcdef"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(2, options=["--zone", "east"]) as made:
-        yield made
+    with Cluster(2, options=["--zone", "east"]) as nodes:
+        yield nodes
 
 
 @pytest.fixture
 def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Callable[[], object]], None]]:
-    """Names what happens once all nodes record. SIGINT works even if pytest runs as a background job."""
+    """Sets an action to run once all nodes are recording. SIGINT works even if pytest is a background job."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     follow = record._follow
 
@@ -58,11 +58,16 @@ def test_one_trace_has_the_requests_of_all_nodes_in_order(sadik, cluster, meanwh
     meanwhile(work)
     hashes = []
     for path in (tmp_path / "one.csv", tmp_path / "other.csv.gz"):
-        ran = sadik("record", str(path), "--node", cluster.nodes["n1"].http)
-        assert (ran.code, "has 3 requests" in ran.out, "ended by a signal" in ran.out) == (0, True, True)
+        result = sadik("record", str(path), "--node", cluster.nodes["n1"].http)
+        assert (result.code, "has 3 requests" in result.out, "ended by a signal" in result.out) == (
+            0,
+            True,
+            True,
+        )
         lines = {line.operation: line for line in read_trace(str(path), 10).lines}
         assert [
-            (one.client[:3], one.value_bytes, one.site) for one in map(lines.get, ("set", "get", "delete"))
+            (line.client[:3], line.value_bytes, line.site)
+            for line in map(lines.get, ("set", "get", "delete"))
         ] == [*(("n2:", 7, "east"), ("n1:", 7, "east"), ("n1:", 0, "east"))]
         assert lines["set"].key == lines["get"].key != lines["delete"].key
         hashes.append(lines["set"].key)
@@ -84,14 +89,14 @@ def test_one_trace_has_the_requests_of_all_nodes_in_order(sadik, cluster, meanwh
 def test_each_limit_ends_the_trace(sadik, cluster, meanwhile, tmp_path: Path, option, value, limit) -> None:
     meanwhile(lambda: [send(address, *[b"GET k"] * 2000) for address in cluster.addresses])
     path = tmp_path / "trace.csv"
-    told = json.loads(
+    summary = json.loads(
         sadik("record", str(path), option, value, "--json", "--node", cluster.nodes["n2"].http).out
     )
-    assert told["ended"] == f"its limit of {limit}"
-    assert (told["bytes"], told["requests"]) == (path.stat().st_size, path.read_text().count("\n") - 1)
-    assert told["seconds"] <= 0.31 or limit != "time"
-    assert told["requests"] < 2000 or limit == "time"
-    assert 4000 < told["bytes"] <= 4096 or limit != "bytes"
+    assert summary["ended"] == f"its limit of {limit}"
+    assert (summary["bytes"], summary["requests"]) == (path.stat().st_size, path.read_text().count("\n") - 1)
+    assert summary["seconds"] <= 0.31 or limit != "time"
+    assert summary["requests"] < 2000 or limit == "time"
+    assert 4000 < summary["bytes"] <= 4096 or limit != "bytes"
 
 
 def test_the_loss_of_a_node_ends_the_trace_and_keeps_the_file(
@@ -99,29 +104,29 @@ def test_the_loss_of_a_node_ends_the_trace_and_keeps_the_file(
 ) -> None:
     meanwhile(lambda: cluster.kill("n2"))
     try:
-        ran = sadik("record", str(tmp_path / "one.csv"), "--node", cluster.nodes["n1"].http)
-        assert (ran.code, "the lost connection to n2" in ran.out, (tmp_path / "one.csv").exists()) == (
+        result = sadik("record", str(tmp_path / "one.csv"), "--node", cluster.nodes["n1"].http)
+        assert (result.code, "the lost connection to n2" in result.out, (tmp_path / "one.csv").exists()) == (
             0,
             True,
             True,
         )
         meanwhile(lambda: None)
-        ran = sadik(
+        result = sadik(
             "record", str(tmp_path / "other.csv"), "--time", "1ms", "--node", cluster.nodes["n1"].http
         )
-        assert (ran.code, "omits the requests of n2" in ran.err) == (0, True)
+        assert (result.code, "omits the requests of n2" in result.err) == (0, True)
     finally:
         cluster.restart()
 
 
 def test_a_refusal_of_one_node_ends_the_traces_of_the_others(sadik, cluster, tmp_path: Path) -> None:
     first, second = (Remote(Address.parse(node.http)) for node in cluster.nodes.values())
-    order = {"salt": "0" * 32}
-    name = second.post("/v1/trace", order)["trace"]
-    ran = sadik("record", str(tmp_path / "trace.csv"), "--node", cluster.nodes["n1"].http)
+    body = {"salt": "0" * 32}
+    name = second.post("/v1/trace", body)["trace"]
+    result = sadik("record", str(tmp_path / "trace.csv"), "--node", cluster.nodes["n1"].http)
     second.ask("DELETE", "/v1/trace", query={"trace": name})
-    assert (ran.code, "n2 is already recording" in ran.err, list(tmp_path.iterdir())) == (1, True, [])
-    first.ask("DELETE", "/v1/trace", query={"trace": first.post("/v1/trace", order)["trace"]})
+    assert (result.code, "n2 is already recording" in result.err, list(tmp_path.iterdir())) == (1, True, [])
+    first.ask("DELETE", "/v1/trace", query={"trace": first.post("/v1/trace", body)["trace"]})
 
 
 def test_only_an_operator_records_and_all_processes_take_part(sadik, meanwhile, tmp_path: Path) -> None:
@@ -146,8 +151,8 @@ def test_only_an_operator_records_and_all_processes_take_part(sadik, meanwhile, 
             os.kill(os.getpid(), signal.SIGTERM)
 
         meanwhile(work)
-        told = json.loads(sadik(*words, "--secret-file", str(secret), "--json").out)
-        assert (told["requests"], len(told["processor_ms"])) == (20, 2)
+        summary = json.loads(sadik(*words, "--secret-file", str(secret), "--json").out)
+        assert (summary["requests"], len(summary["processor_ms"])) == (20, 2)
         node.stop()
 
 
@@ -165,6 +170,6 @@ def test_only_an_operator_records_and_all_processes_take_part(sadik, meanwhile, 
 def test_wrong_usage_changes_no_file(sadik, tmp_path: Path, monkeypatch, words: list[str], text: str) -> None:
     monkeypatch.chdir(tmp_path)
     Path("there.csv").write_text("kept")
-    ran = sadik("record", *words)
-    assert (ran.code, text in ran.err) == (2, True), ran.err
+    result = sadik("record", *words)
+    assert (result.code, text in result.err) == (2, True), result.err
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("there.csv", "kept")]

@@ -1,4 +1,4 @@
-"""Files and servers of Redis as sources of an import, and the files of an export, with a scripted node."""
+"""Importing from Redis files and servers, and exporting to files, against a scripted node."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def imported(scripted, sadik, tmp_path):
 )
 def test_databases_become_buckets(scripted, imported, data):
     assert imported(data) == (0, "2 keys written\n", "1 key had expired\n")
-    assert sorted(asked.path for asked in scripted.asked) == ["/v1/lines/0", "/v1/lines/3"]
+    assert sorted(request.path for request in scripted.asked) == ["/v1/lines/0", "/v1/lines/3"]
 
 
-def test_one_bucket_takes_one_database(imported):
-    ran = imported(FILE, "--bucket", "one", "--json")
-    document = json.loads(ran.out)
-    assert (ran.code, document["keys"], document["left_out_count"]) == (1, 1, 1)
+def test_bucket_option_imports_only_one_database(imported):
+    result = imported(FILE, "--bucket", "one", "--json")
+    document = json.loads(result.out)
+    assert (result.code, document["keys"], document["left_out_count"]) == (1, 1, 1)
     assert "--database 3" in document["left_out"][0]["detail"]
 
 
@@ -60,56 +60,56 @@ def test_progress_is_shown_without_a_terminal(imported, monkeypatch):
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only file"),
     ],
 )
-def test_a_wrong_file_changes_nothing(scripted, imported, data, reason):
-    ran = imported(data)
-    assert (ran.code, reason in ran.err, scripted.asked) == (1, True, [])
+def test_invalid_file_changes_nothing(scripted, imported, data, reason):
+    result = imported(data)
+    assert (result.code, reason in result.err, scripted.asked) == (1, True, [])
 
 
 def test_all_parts_of_an_append_only_file_are_refused(imported, tmp_path):
     with server("redis-7.0", tmp_path, "--appendonly", "yes") as call:
         call("SET", "a", 1)
     parts = [imported(path.read_bytes()) for path in (tmp_path / "appendonlydir").iterdir()]
-    assert [(ran.code, "(AOF)" in ran.err) for ran in parts] == [(1, True)] * 3
-    assert all("load all files of the AOF into a Redis" in ran.err for ran in parts)
+    assert [(result.code, "(AOF)" in result.err) for result in parts] == [(1, True)] * 3
+    assert all("load all files of the AOF into a Redis" in result.err for result in parts)
 
 
-def test_a_busy_node_is_asked_again_and_a_full_one_is_not(scripted, imported):
+def test_import_retries_on_a_busy_node_but_not_on_a_full_one(scripted, imported):
     scripted.answers["POST", "/v1/lines/0"] = [Answer(503, {"code": "BUSY", "detail": "later"}), DONE]
     scripted.answers["POST", "/v1/lines/3"] = [Answer(507, {"code": "OOM", "detail": "full", "line": 1})]
-    ran = imported(FILE)
-    assert (ran.code, len(scripted.asked)) == (1, 3)
-    assert "key b: full; the import stopped after at least 1 key" in ran.err
+    result = imported(FILE)
+    assert (result.code, len(scripted.asked)) == (1, 3)
+    assert "key b: full; the import stopped after at least 1 key" in result.err
 
 
 def test_a_url_names_user_and_database_and_its_password_is_never_shown(
     sadik, imported, tmp_path, monkeypatch
 ):
     with server("redis-7.0", tmp_path) as call:
-        place = f"127.0.0.1:{call('CONFIG', 'GET', 'port')[1].decode()}"
+        address = f"127.0.0.1:{call('CONFIG', 'GET', 'port')[1].decode()}"
         call("SET", "a", 1)
         call("COPY", "a", "b", "DB", 3)
         call("ACL", "SETUSER", "ann", "on", ">hush/@", "~*", "+@read", "+info", "+select")
         call("ACL", "SETUSER", "bob", "on", ">hush", "~*", "+@all", "-dump")
         call("CONFIG", "SET", "requirepass", "hush")
         for url, code, words in (
-            (f"redis://ann:hush%2F%40@{place}/3", 0, "1 key written"),
-            (f"redis://hush@{place}", 0, "2 keys written"),
-            (f"redis://ann:hush/@@{place}", 2, "percent-encode"),
-            (f"redis://ann:hushed@{place}", 1, "rejected the user name"),
-            (f"redis://bob:hush@{place}", 1, "'dump'"),
-            (f"redis://{place}?password=hush", 2, "unsupported option"),
-            (f"redis://:hush@{place}/99", 1, "returned an error for SELECT"),
-            (f"http://:hush@{place}", 2, "redis://"),
-            (place, 1, "requires a password"),
+            (f"redis://ann:hush%2F%40@{address}/3", 0, "1 key written"),
+            (f"redis://hush@{address}", 0, "2 keys written"),
+            (f"redis://ann:hush/@@{address}", 2, "percent-encode"),
+            (f"redis://ann:hushed@{address}", 1, "rejected the user name"),
+            (f"redis://bob:hush@{address}", 1, "'dump'"),
+            (f"redis://{address}?password=hush", 2, "unsupported option"),
+            (f"redis://:hush@{address}/99", 1, "returned an error for SELECT"),
+            (f"http://:hush@{address}", 2, "redis://"),
+            (address, 1, "requires a password"),
         ):
-            ran = sadik("import", url)
-            assert (ran.code, words in ran.out + ran.err, "hush" in ran.out + ran.err) == (
+            result = sadik("import", url)
+            assert (result.code, words in result.out + result.err, "hush" in result.out + result.err) == (
                 code,
                 True,
                 False,
-            ), ran
+            ), result
         monkeypatch.setenv("REDISCLI_AUTH", "hush")
-        assert sadik("import", place).out == "2 keys written\n"
+        assert sadik("import", address).out == "2 keys written\n"
 
 
 @pytest.mark.parametrize("form", ["json", "rdb", "resp"])
@@ -121,7 +121,7 @@ def test_a_failed_export_leaves_the_old_file(scripted, sadik, tmp_path, form):
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 
-def test_an_export_has_each_key_once_and_names_what_redis_cannot_hold(scripted, sadik, tmp_path):
+def test_export_has_each_key_once_and_reports_what_redis_cannot_hold(scripted, sadik, tmp_path):
     line = b'{"key":"a","siblings":[{"value":"new"},{"value":"old"}]}\n'
     pages = [Answer(body=line, headers={"X-Sadik-Cursor": "7"}), Answer(body=line)]
     scripted.answers["GET", "/v1/lines/carts"] = pages
@@ -133,7 +133,7 @@ def test_an_export_has_each_key_once_and_names_what_redis_cannot_hold(scripted, 
 
 
 @pytest.mark.deep
-def test_a_redis_with_tls_is_checked_and_read(sadik, imported, tmp_path):
+def test_import_over_tls_verifies_the_certificate(sadik, imported, tmp_path):
     authority = Authority(tmp_path)
     files, ca = authority.issue(), authority.files.cert
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -147,7 +147,7 @@ def test_a_redis_with_tls_is_checked_and_read(sadik, imported, tmp_path):
         assert sadik("import", f"rediss://127.0.0.1:{port}?{options}").out == "1 key written\n"
 
 
-def test_an_export_unites_the_siblings_of_a_hyperloglog(scripted, sadik, tmp_path):
+def test_export_merges_the_siblings_of_a_hyperloglog(scripted, sadik, tmp_path):
     with server("redis-7.0", tmp_path) as call:
         call("PFADD", "a", 1, 2)
         call("PFADD", "b", 2, 3)
@@ -166,5 +166,5 @@ def test_a_scan_sends_no_command_that_the_doctor_reports_as_missing(sadik, impor
         assert [sadik("import", url).code, sadik("doctor", "--redis", url).code] == [0, 0]
 
 
-def test_cached_scripts_of_redis_6_are_no_loss(imported):
+def test_cached_scripts_of_redis_6_are_skipped_without_an_error(imported):
     assert imported(FILE[:9] + b"\xfa\x03lua\x08return 1" + FILE[9:-8] + bytes(8)).code == 0

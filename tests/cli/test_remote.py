@@ -1,4 +1,4 @@
-"""A node behind its HTTP address: whatever fails is told with whether anything may have been done."""
+"""Requests to a node's HTTP address: every failure says whether the request may have been applied."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ from tests.cli.scripted_node import Answer, ScriptedNode, is_one_line, problem
 
 
 def test_unreachable_node_is_one_line_and_code_1(sadik):
-    """The commonest failure of all says which address it was."""
+    """The message for this most common failure names the address."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-    ran = sadik("status", "--node", f"127.0.0.1:{port}")
-    assert (ran.code, is_one_line(ran.err)) == (1, True)
-    assert ran.err.startswith(f"sadik: 127.0.0.1:{port} cannot be reached: Connection refused. Is the node")
+    result = sadik("status", "--node", f"127.0.0.1:{port}")
+    assert (result.code, is_one_line(result.err)) == (1, True)
+    assert result.err.startswith(
+        f"sadik: 127.0.0.1:{port} cannot be reached: Connection refused. Is the node"
+    )
 
 
 def test_unknown_host_is_one_line(sadik):
-    """A name that does not resolve is no traceback."""
-    ran = sadik("status", "--node", "nowhere.invalid:7380")
-    assert ran.code == 1
-    assert is_one_line(ran.err)
-    assert "nowhere.invalid:7380 cannot be reached" in ran.err
+    """A name that does not resolve causes no traceback."""
+    result = sadik("status", "--node", "nowhere.invalid:7380")
+    assert result.code == 1
+    assert is_one_line(result.err)
+    assert "nowhere.invalid:7380 cannot be reached" in result.err
 
 
 @pytest.fixture
@@ -39,22 +41,22 @@ def another() -> Iterator[ScriptedNode]:
     node.close()
 
 
-def test_next_node_is_asked_where_one_is_down(sadik, scripted, another):
-    """Down, or not ready: it has done nothing. The one that has answered is asked further on."""
+def test_request_fails_over_to_the_next_node(sadik, scripted, another):
+    """A node that is down or not ready has applied nothing. Later requests go to the node that answered."""
     down = "127.0.0.1:1"
     scripted.on("POST", "/v1/layout/stage", problem(503, "LOADING", "the node cannot serve data yet"))
     another.on("POST", "/v1/layout/stage", {"version": 2, "staged": [], "nodes": [], "partitions_moved": 0})
     another.on("GET", "/v1/status", {"node": "n2"})
-    remote = Remote(Address.parse(down), others=[Address.parse(one.address) for one in (scripted, another)])
+    remote = Remote(Address.parse(down), others=[Address.parse(node.address) for node in (scripted, another)])
     assert remote.post("/v1/layout/stage", {})["version"] == 2
     assert remote.get("/v1/status") == {"node": "n2"}
     assert (len(scripted.asked), len(another.asked)) == (1, 2)
-    ran = sadik("status", "--node", f"{down}, {another.address}")
-    assert (ran.code, ran.out.split()) == (0, ["node", "n2"])
+    result = sadik("status", "--node", f"{down}, {another.address}")
+    assert (result.code, result.out.split()) == (0, ["node", "n2"])
 
 
-def test_what_may_have_been_done_is_never_asked_of_another(sadik, scripted, another):
-    """A read without an answer is; a refusal is the cluster's."""
+def test_request_that_may_have_been_applied_never_fails_over(sadik, scripted, another):
+    """An unanswered read does fail over. A refusal does not, because it holds for the whole cluster."""
     both = f"{scripted.address},{another.address}"
     scripted.on("PUT", "/v1/kv/0/key", Answer(cut=True))
     scripted.on("GET", "/v1/status", Answer(cut=True))
@@ -67,49 +69,49 @@ def test_what_may_have_been_done_is_never_asked_of_another(sadik, scripted, anot
 
 
 def test_all_nodes_that_are_down_are_named(sadik):
-    ran = sadik("status", "--node", "127.0.0.1:1,127.0.0.1:2")
-    assert (ran.code, is_one_line(ran.err)) == (1, True)
-    assert "127.0.0.1:1 cannot be reached" in ran.err
-    assert "127.0.0.1:2 cannot be reached" in ran.err
+    result = sadik("status", "--node", "127.0.0.1:1,127.0.0.1:2")
+    assert (result.code, is_one_line(result.err)) == (1, True)
+    assert "127.0.0.1:1 cannot be reached" in result.err
+    assert "127.0.0.1:2 cannot be reached" in result.err
 
 
-def test_order_for_one_node_goes_to_one(sadik, scripted, another):
-    """Whichever answered first would leave the cluster."""
-    ran = sadik("leave", "--final", "--node", f"{scripted.address},{another.address}")
-    assert (ran.code, "give exactly one address in --node" in ran.err) == (2, True)
+def test_final_leave_requires_exactly_one_address(sadik, scripted, another):
+    """Otherwise whichever node answered first would leave the cluster."""
+    result = sadik("leave", "--final", "--node", f"{scripted.address},{another.address}")
+    assert (result.code, "give exactly one address in --node" in result.err) == (2, True)
     assert scripted.asked == another.asked == []
 
 
-def test_write_without_answer_is_code_3_and_a_read_is_not(sadik, scripted):
-    """The connection was lost after the request went out: only a write leaves something unknown."""
+def test_unanswered_write_exits_with_3_and_an_unanswered_read_with_1(sadik, scripted):
+    """The connection is lost after the request was sent, so only a write has an unknown outcome."""
     scripted.on("PUT", "/v1/kv/0/key", Answer(cut=True))
     scripted.on("GET", "/v1/kv/0/key", Answer(cut=True))
     scripted.on("POST", "/v1/layout/commit", Answer(cut=True))
-    ran = sadik("put", "key", "value")
-    assert ran.code == 3
-    assert is_one_line(ran.err)
-    assert "closed the connection without an answer; the request may have been applied" in ran.err
+    result = sadik("put", "key", "value")
+    assert result.code == 3
+    assert is_one_line(result.err)
+    assert "closed the connection without an answer; the request may have been applied" in result.err
     assert sadik("commit", "2").code == 3
-    ran = sadik("get", "key")
-    assert (ran.code, "may have" in ran.err) == (1, False)
+    result = sadik("get", "key")
+    assert (result.code, "may have" in result.err) == (1, False)
 
 
 @pytest.mark.parametrize(("outcome", "code"), [("unknown", 3), ("refused", 1)])
-def test_missed_quorum_tells_its_outcome_and_reasons(sadik, scripted, outcome, code):
-    """Whether to try again depends on what happened, so the code and the line both say it."""
+def test_missed_quorum_reports_its_outcome_and_reasons(sadik, scripted, outcome, code):
+    """Whether a retry is safe depends on the outcome, so both the exit code and the message give it."""
     members = {"required": 2, "received": 1, "replicas": [{"node": "n2", "reason": "node is down"}]}
     answer = problem(503, "UNAVAILABLE", "too few replicas answered", outcome=outcome, **members)
     scripted.on("PUT", "/v1/kv/0/key", answer)
-    ran = sadik("put", "key", "value")
-    assert ran.code == code
-    told = "sadik: too few replicas answered (required 2, received 1; n2: node is down)"
-    assert ran.err == told + ("; it may have been applied\n" if outcome == "unknown" else "\n")
+    result = sadik("put", "key", "value")
+    assert result.code == code
+    message = "sadik: too few replicas answered (required 2, received 1; n2: node is down)"
+    assert result.err == message + ("; it may have been applied\n" if outcome == "unknown" else "\n")
     document = json.loads(sadik("--json", "put", "key", "value").out)
     assert (document["outcome"], document["received"]) == (outcome, 1)
 
 
-def test_refusal_that_asked_nobody_counts_nobody(sadik, scripted):
-    """As where a node may not make the first layout: there was no quorum to miss."""
+def test_refusal_without_a_quorum_prints_no_replica_counts(sadik, scripted):
+    """For example, a node that may not create the first layout has no quorum to miss."""
     scripted.on("POST", "/v1/layout/commit", problem(503, "UNAVAILABLE", "not here", required=0, received=0))
     assert sadik("commit", "2").err == "sadik: not here\n"
 
@@ -129,16 +131,16 @@ def test_refusal_that_asked_nobody_counts_nobody(sadik, scripted):
     ],
 )
 def test_refusals_are_one_line_and_code_1(sadik, scripted, answer, message):
-    """Whoever answers at that address, the line is one, and no terminal obeys it."""
+    """Whatever server answers, the error is one line with control characters replaced."""
     scripted.on("GET", "/v1/layout/plan", answer)
-    ran = sadik("plan")
-    assert ran.code == 1
-    assert is_one_line(ran.err)
-    assert message in ran.err
+    result = sadik("plan")
+    assert result.code == 1
+    assert is_one_line(result.err)
+    assert message in result.err
 
 
-def test_error_of_something_between_leaves_a_write_unknown(sadik, scripted):
-    """A proxy's 502 does not say whether the node has done it."""
+def test_proxy_error_leaves_the_outcome_of_a_write_unknown(sadik, scripted):
+    """A proxy's 502 does not say whether the node has applied the write."""
     scripted.on("PUT", "/v1/kv/0/key", Answer(502, body=b"bad gateway"))
     assert sadik("put", "key", "value").code == 3
     scripted.on("PUT", "/v1/kv/0/key", Answer(501, body=b"Unsupported method"))
@@ -147,10 +149,9 @@ def test_error_of_something_between_leaves_a_write_unknown(sadik, scripted):
 
 @pytest.mark.parametrize("reads_all", [True, False])
 @pytest.mark.parametrize("arguments", [["status"], ["put", "key", "value"], ["join", "n4"]])
-def test_other_protocols_port_is_named_as_such(sadik, arguments, reads_all):
-    """Giving the RESP address is the likeliest slip of all. That port closes on a POST without a word, maybe
-    before it has read all of it, and nothing was done all the same.
-    """
+def test_resp_port_is_reported_as_not_speaking_http(sadik, arguments, reads_all):
+    """Giving the RESP address is the most likely mistake. That port closes the connection silently on a POST,
+    possibly before it has read the whole request, but it has applied nothing."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def answer() -> None:
@@ -165,15 +166,15 @@ def test_other_protocols_port_is_named_as_such(sadik, arguments, reads_all):
 
     thread = threading.Thread(target=answer)
     thread.start()
-    ran = sadik(*arguments, "--node", f"127.0.0.1:{listener.getsockname()[1]}")
+    result = sadik(*arguments, "--node", f"127.0.0.1:{listener.getsockname()[1]}")
     thread.join()
     listener.close()
-    assert (ran.code, is_one_line(ran.err)) == (1, True)
-    assert "does not speak HTTP (--node must be a node's HTTP address)" in ran.err
+    assert (result.code, is_one_line(result.err)) == (1, True)
+    assert "does not speak HTTP (--node must be a node's HTTP address)" in result.err
 
 
-def test_answer_that_does_not_come_is_given_up(sadik):
-    """A node that hangs costs its user a bounded time, and a write's outcome stays open."""
+def test_request_to_a_hung_node_times_out(sadik):
+    """The outcome of a write that times out is unknown."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         remote = Remote(Address(*silent.getsockname()), timeout_s=0.05)
         with pytest.raises(RemoteError, match=r"did not answer in time$") as read:
@@ -183,8 +184,8 @@ def test_answer_that_does_not_come_is_given_up(sadik):
     assert (read.value.maybe_applied, written.value.maybe_applied) == (False, True)
 
 
-def test_answer_beyond_the_limit_is_refused(scripted):
-    """Whatever answers at that address, its bytes do not fill this program's memory."""
+def test_response_beyond_the_size_limit_is_refused(scripted):
+    """No server can exhaust the memory of the CLI."""
     scripted.on("GET", "/v1/status", Answer(body=b"{" + b" " * 1000 + b"}"))
     host, port = scripted.address.split(":")
     address = Address(host, int(port))
@@ -194,7 +195,7 @@ def test_answer_beyond_the_limit_is_refused(scripted):
 
 
 def test_early_refusal_of_a_long_body_is_read(sadik, tmp_path):
-    """A node may say no before it has read 64 MiB; its reason must not drown in a broken pipe."""
+    """A node may refuse before it has read 64 MiB. A broken pipe must not hide its reason."""
     listener = socket.create_server(("127.0.0.1", 0))
     body = b'{"detail": "a value takes at most 1024 bytes", "code": "LIMIT"}'
 
@@ -211,7 +212,7 @@ def test_early_refusal_of_a_long_body_is_read(sadik, tmp_path):
     thread.start()
     file = tmp_path / "value"
     file.write_bytes(b"x" * (1 << 24))
-    ran = sadik("put", "key", "--file", str(file), "--node", f"127.0.0.1:{listener.getsockname()[1]}")
+    result = sadik("put", "key", "--file", str(file), "--node", f"127.0.0.1:{listener.getsockname()[1]}")
     thread.join()
     listener.close()
-    assert (ran.code, ran.err) == (1, "sadik: a value takes at most 1024 bytes\n")
+    assert (result.code, result.err) == (1, "sadik: a value takes at most 1024 bytes\n")

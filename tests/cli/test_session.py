@@ -1,4 +1,4 @@
-"""What all commands share: which node, which secret, and for whom the answer is."""
+"""Options that all commands share: the node, the secret and the output format."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import json
 from tests.cli.scripted_node import MEMBERS
 
 
-def test_node_is_taken_from_the_nearest_place(sadik, scripted, monkeypatch):
-    """Behind the command beats before it beats the variable: what is nearest was meant last."""
+def test_precedence_of_the_node_option(sadik, scripted, monkeypatch):
+    """An option after the command overrides one before it, which overrides the environment variable."""
     scripted.on("GET", "/v1/status", {"node": "n1"})
     assert sadik("status").code == 0
     monkeypatch.setenv("SADIK_NODE", "127.0.0.1:1")
@@ -18,19 +18,19 @@ def test_node_is_taken_from_the_nearest_place(sadik, scripted, monkeypatch):
     assert sadik("--node", "127.0.0.1:2", "status", "--node", scripted.address).code == 0
 
 
-def test_url_of_a_node_is_its_address(sadik, scripted):
-    """As it stands in a browser, and with the line end that an env file may have left."""
+def test_node_may_be_given_as_an_http_url(sadik, scripted):
+    """As copied from a browser, or with a line ending left by an env file."""
     scripted.on("GET", "/v1/status", {"node": "n1"})
     for node in (f"http://{scripted.address}", f"HTTP://{scripted.address}/", f"{scripted.address}\r"):
         assert sadik("status", "--node", node).code == 0
-    ran = sadik("status", "--node", f"https://{scripted.address}/")
-    assert (ran.code, "it does not speak TLS" in ran.err) == (1, True)
-    ran = sadik("status", "--node", f"redis://{scripted.address}/")
-    assert (ran.code, "--node must be HOST:PORT or http://HOST:PORT, not" in ran.err) == (2, True)
+    result = sadik("status", "--node", f"https://{scripted.address}/")
+    assert (result.code, "it does not speak TLS" in result.err) == (1, True)
+    result = sadik("status", "--node", f"redis://{scripted.address}/")
+    assert (result.code, "--node must be HOST:PORT or http://HOST:PORT, not" in result.err) == (2, True)
 
 
 def test_variables_may_come_from_an_env_file(sadik, scripted, monkeypatch, tmp_path):
-    """Docker leaves quotes in them, and whoever asks from within the container has the same ones."""
+    """Docker keeps the quotes, and a CLI that runs in the container sees the same variables."""
     scripted.on("GET", "/v1/status", {"node": "n1"})
     (tmp_path / "secret").write_text("0123456789abcdef")
     monkeypatch.setenv("SADIK_NODE", f'"{scripted.address}"')
@@ -39,15 +39,15 @@ def test_variables_may_come_from_an_env_file(sadik, scripted, monkeypatch, tmp_p
 
 
 def test_tables_for_people_and_json_for_programs(sadik, scripted):
-    """--json gives the node's own document, wherever it stands."""
+    """--json prints the node's own document, whether it comes before or after the command."""
     scripted.on("GET", "/v1/members", MEMBERS)
     assert json.loads(sadik("--json", "members").out) == MEMBERS
     assert json.loads(sadik("members", "--json").out) == MEMBERS
     assert "alive" in sadik("members").out
 
 
-def test_secret_goes_along_whatever_its_bytes(sadik, scripted, tmp_path):
-    """A secret is a file's bytes; a header that cannot hold them must not change them."""
+def test_secret_may_contain_any_bytes(sadik, scripted, tmp_path):
+    """A secret is the raw content of a file, so its encoding in a header must preserve it."""
     secret = b"\xff\x00 colon: and space "
     file = tmp_path / "secret"
     file.write_bytes(secret + b"\n")

@@ -1,4 +1,4 @@
-"""Real starts of ``sadik-node``: what an operator does wrong, told in one line and one exit code."""
+"""Real starts of ``sadik-node``: each operator mistake gives one error line and one exit code."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ pytestmark = pytest.mark.deep
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A running node, born as ``amber`` of ``forest`` with 64 partitions."""
+    """A running node ``amber`` of the cluster ``forest``, created with 64 partitions."""
     directory = tmp_path_factory.mktemp("start") / "data"
-    born = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
-    running = lone_node(directory, born)
+    options = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
+    running = lone_node(directory, options)
     yield running
     if running.running:
         running.kill()
@@ -27,16 +27,16 @@ def node(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory):
-    """The directory of a node that was born likewise and has stopped."""
+    """The data directory of a stopped node that was created with the same options."""
     directory = tmp_path_factory.mktemp("stopped") / "data"
-    born = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
-    once = lone_node(directory, born)
+    options = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
+    once = lone_node(directory, options)
     assert once.stop() == 0, once.log_tail()
     return str(directory)
 
 
 def start(directory, *options):
-    """Exit code and standard error of a start that fails."""
+    """Return the exit code and standard error of a start that fails."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SADIK_")}
     command = [sys.executable, "-m", "sadik.cli.node", "--data", str(directory)]
     for listener in ("--resp", "--http", "--peer"):
@@ -52,7 +52,7 @@ def is_one_line(text):
 
 
 def test_ready_line_names_what_was_bound(node):
-    """Scripts and people read the ports from it, above all after port 0."""
+    """Scripts and users read the ports from it, especially after binding port 0."""
     assert node.resp_port
     assert node.http_port
     assert "node=amber cluster=forest" in node.ready_line
@@ -66,8 +66,8 @@ def test_directory_in_use_is_code_3(node):
 
 
 @pytest.mark.parametrize("listener", ["--resp", "--http"])
-def test_taken_port_is_code_5_and_gives_the_directory_back(node, tmp_path, listener):
-    """Which address it was stands in the line; the next try must not fail for the sake of the last one."""
+def test_taken_port_is_code_5_and_releases_the_directory(node, tmp_path, listener):
+    """The error names the address, and the failed start must not block the next one."""
     directory = str(tmp_path / "data")
     code, text = start(directory, listener, f"127.0.0.1:{node.resp_port}")
     assert (code, is_one_line(text)) == (5, True), text
@@ -77,7 +77,7 @@ def test_taken_port_is_code_5_and_gives_the_directory_back(node, tmp_path, liste
 
 
 @pytest.mark.parametrize(("option", "value"), [("--cluster", "desert"), ("--partitions", "128")])
-def test_other_birth_is_code_4(stopped, option, value):
+def test_other_cluster_name_or_partition_count_is_code_4(stopped, option, value):
     """A directory of another cluster or node is left alone."""
     code, text = start(stopped, option, value)
     assert (code, is_one_line(text)) == (4, True), text
@@ -85,7 +85,7 @@ def test_other_birth_is_code_4(stopped, option, value):
 
 
 def test_restart_needs_no_flags(stopped):
-    """What the directory was born with need not be said again."""
+    """The options that the data directory was created with need not be repeated."""
     again = lone_node(stopped)
     assert "node=amber cluster=forest" in again.ready_line
     assert again.stop() == 0, again.log_tail()
@@ -93,7 +93,7 @@ def test_restart_needs_no_flags(stopped):
 
 
 def test_impossible_directory_is_code_6(tmp_path):
-    """A path that cannot be a directory is named."""
+    """The error names the path that cannot be a directory."""
     (tmp_path / "file").write_text("")
     code, text = start(tmp_path / "file" / "data")
     assert (code, is_one_line(text)) == (6, True), text
@@ -101,7 +101,7 @@ def test_impossible_directory_is_code_6(tmp_path):
 
 
 def test_sigterm_ends_open_connections_and_is_code_0(tmp_path):
-    """A service manager's stop is a clean end, even with clients that stay connected."""
+    """A stop by a service manager is a clean shutdown, even if clients stay connected."""
     node = lone_node(tmp_path / "data")
     with node.connect(), socket.create_connection(("127.0.0.1", node.http_port)):
         assert node.command(b"SET", b"key", b"value") == b"+OK"

@@ -16,12 +16,12 @@ from tests.cli.scripted_node import Answer, problem
 
 def interrupted(scripted, route, answer, number, *arguments):
     """Run the program, and signal it at its first request for a route. Returns its exit code and errors."""
-    asked = threading.Event()
-    scripted.answers[route] = lambda _: asked.set() or answer
+    requested = threading.Event()
+    scripted.answers[route] = lambda _: requested.set() or answer
     program = [sys.executable, "-m", "sadik.cli.main", "--node", scripted.address, *arguments]
     with subprocess.Popen(program, stderr=subprocess.PIPE, text=True) as process:
         try:
-            assert asked.wait(60)
+            assert requested.wait(60)
             process.send_signal(number)
             errors = process.communicate(timeout=20)[1]
         finally:

@@ -1,4 +1,4 @@
-"""``sadik top``: a picture of the whole cluster that fits a terminal, and ends when it should."""
+"""``sadik top``: an overview of the whole cluster that fits the terminal and exits cleanly."""
 
 from __future__ import annotations
 
@@ -66,12 +66,12 @@ OVERVIEW = {
 }
 
 
-def test_pipe_gets_one_picture(sadik, scripted):
-    """The whole first, then what is wrong, then each node, with the writes that it has missed."""
+def test_pipe_gets_one_snapshot(sadik, scripted):
+    """Cluster totals come first, then problems, then each node with the writes that it has missed."""
     scripted.on("GET", "/v1/overview", OVERVIEW)
-    ran = sadik("top")
-    lines = ran.out.splitlines()
-    assert (ran.code, len(scripted.asked)) == (0, 1)
+    result = sadik("top")
+    lines = result.out.splitlines()
+    assert (result.code, len(scripted.asked)) == (0, 1)
     head = "shop: 2 of 3 nodes up, 2,469 requests/s, p99 1.6 ms, at least 1,800,000 keys, 17 hints"
     assert lines[:2] == [head, "layout 3, copying: 16 of 64 partitions, 1.0 MiB of 4.0 MiB, 512.0 KiB/s"]
     assert lines[2] == "error: 2 requests of the last minute got no quorum"
@@ -81,8 +81,8 @@ def test_pipe_gets_one_picture(sadik, scripted):
     assert words[3] == ["n3", "suspect", "-", "-", "17", "0/0", *"------"]
 
 
-def test_narrow_terminal_keeps_what_changes(sadik, scripted, monkeypatch):
-    """Nothing is broken over two lines; --wide has all."""
+def test_narrow_terminal_keeps_the_most_volatile_columns(sadik, scripted, monkeypatch):
+    """No row wraps, and --wide shows all columns."""
     monkeypatch.setenv("COLUMNS", "80")
     scripted.on("GET", "/v1/overview", OVERVIEW)
     table = sadik("top").out.splitlines()[-5:]
@@ -98,8 +98,8 @@ def test_programs_get_the_overview(sadik, scripted):
 
 
 @pytest.mark.parametrize("end", ["q", "Ctrl-C"])
-def test_terminal_is_refreshed_and_left_as_it_was(scripted, end):
-    """A node that does not answer for a moment ends nothing, and its reason is shown."""
+def test_terminal_is_refreshed_and_its_settings_are_restored(scripted, end):
+    """If the node is briefly unavailable, ``top`` shows the reason and continues."""
     restarting = problem(503, "LOADING", "the node starts again", outcome="refused")
     later = {**OVERVIEW, "cluster": "later"}
     scripted.on("GET", "/v1/overview", OVERVIEW, restarting, later)
@@ -133,26 +133,26 @@ def test_terminal_is_refreshed_and_left_as_it_was(scripted, end):
     [("node", ["n1", "n2", "n3"]), ("writes missed", ["n3", "n1", "n2"]), ("disk left", ["n2", "n1", "n3"])],
 )
 def test_rows_are_sorted_by_any_column(sadik, scripted, column, expected):
-    """The greatest figures first; nodes that do not tell come last."""
+    """The largest values come first, and nodes that report none come last."""
     scripted.on("GET", "/v1/overview", OVERVIEW)
     assert [line.split()[0] for line in sadik("top", "--sort", column).out.splitlines()[-3:]] == expected
 
 
-def test_order_can_be_turned_round():
+def test_sort_order_can_be_reversed():
     nodes = [_NodeRow({"node": name}, {"cpu": cpu}, 0, None) for name, cpu in (("a", 1), ("b", 3), ("c", 2))]
     nodes.append(_NodeRow({"node": "d"}, {}, 0, None))
 
     def names(order):
-        return "".join(one.about["node"] for one in order.sorted(nodes))
+        return "".join(row.about["node"] for row in order.sorted(nodes))
 
-    cpu = RowOrder(next(number for number, one in enumerate(_COLUMNS) if one.title == "CPU"))
+    cpu = RowOrder(next(number for number, column in enumerate(_COLUMNS) if column.title == "CPU"))
     assert (names(RowOrder()), names(RowOrder().turned())) == ("abcd", "dcba")
     assert (names(cpu), names(cpu.turned())) == ("bcad", "acbd")
     assert names(RowOrder(len(_COLUMNS) - 1).next()) == "abcd"
 
 
-def test_last_hour_is_told_in_lines():
-    """As long as there is something to see of, with events that explain it."""
+def test_history_of_the_last_hour_is_drawn_as_sparklines():
+    """The lines cover only the period that has data, and events are marked below them."""
     nothing = [None] * 300
     history = {
         "time_ms": 1_000_000,

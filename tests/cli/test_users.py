@@ -1,4 +1,4 @@
-"""``sadik user``: what is ordered, and secrets that are shown once."""
+"""``sadik user``: the requests that it sends, and secrets that are shown only once."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ from tests.cli.scripted_node import problem
 ANN = {"name": "ann", "read": ["a*"], "write": [], "admin": [], "has_token": True}
 
 
-def test_new_user_is_shown_with_what_was_made(sadik, scripted):
-    """Standard output has the password, and standard error that it does not come again."""
+def test_new_user_is_shown_with_the_generated_password_and_token(sadik, scripted):
+    """Standard output has the password, and standard error warns that it will not be shown again."""
     scripted.on("POST", "/v1/users", {**ANN, "password": "made up", "token": "t0ken"})
-    ran = sadik("user", "add", "ann", "--read", "a*", "--read", "caf\u00e9/1", "--new-token")
-    assert ran.code == 0
-    assert {"password: made up", "token: t0ken"} <= set(ran.out.splitlines())
-    assert "will not be shown again" in ran.err
-    order = scripted.asked[0].json()
-    assert (order["action"], order["name"], order["new_token"]) == ("add", "ann", True)
-    assert (order["read"], order["write"], order["admin"]) == (["a*", "caf%C3%A9%2F1"], [], [])
+    result = sadik("user", "add", "ann", "--read", "a*", "--read", "caf\u00e9/1", "--new-token")
+    assert result.code == 0
+    assert {"password: made up", "token: t0ken"} <= set(result.out.splitlines())
+    assert "will not be shown again" in result.err
+    body = scripted.asked[0].json()
+    assert (body["action"], body["name"], body["new_token"]) == ("add", "ann", True)
+    assert (body["read"], body["write"], body["admin"]) == (["a*", "caf%C3%A9%2F1"], [], [])
 
 
-def test_change_orders_what_was_given_alone(sadik, scripted, tmp_path):
-    """What is not named stays; an empty pattern takes all of its kind."""
+def test_set_sends_only_the_given_settings(sadik, scripted, tmp_path):
+    """Other settings stay unchanged. An empty pattern revokes all permissions of its kind."""
     scripted.on("POST", "/v1/users", ANN)
     password = tmp_path / "password"
     password.write_text("a good password\n")
     assert sadik("user", "set", "ann", "--write", "", "--password-file", str(password)).code == 0
-    order = scripted.asked[0].json()
-    assert (order["write"], order["password"]) == ([], "a good password")
-    assert not {"read", "admin"} & order.keys()
+    body = scripted.asked[0].json()
+    assert (body["write"], body["password"]) == ([], "a good password")
+    assert not {"read", "admin"} & body.keys()
 
 
-def test_limits_are_ordered_by_themselves_and_taken_away(sadik, scripted):
+def test_limits_are_set_and_removed_individually(sadik, scripted):
     scripted.on("POST", "/v1/users", ANN)
     for limit in ("--bytes=10GiB", "--bytes=none", "--requests-per-second=50"):
         assert sadik("user", "set", "ann", limit).code == 0
-    orders = [asked.json() for asked in scripted.asked]
-    assert [order.get("bytes_max", "not named") for order in orders] == [10 << 30, None, "not named"]
-    assert [order.get("requests_per_second") for order in orders] == [None, None, 50]
-    assert "read" not in orders[0]
+    bodies = [request.json() for request in scripted.asked]
+    assert [body.get("bytes_max", "not named") for body in bodies] == [10 << 30, None, "not named"]
+    assert [body.get("requests_per_second") for body in bodies] == [None, None, 50]
+    assert "read" not in bodies[0]
 
 
-def test_limits_are_listed_with_their_use(sadik, scripted):
+def test_limits_are_listed_with_their_usage(sadik, scripted):
     limited = {
         **ANN,
         "requests_per_second": 50,
@@ -68,17 +68,17 @@ def test_limits_are_listed_with_their_use(sadik, scripted):
         (["add", "ann", "--password-file", "/nowhere"], "--password-file names a file that cannot be read"),
     ],
 )
-def test_order_that_says_nothing_or_two_things_is_not_sent(sadik, scripted, arguments, message):
-    ran = sadik("user", *arguments)
-    assert (ran.code, message in ran.err, scripted.asked) == (2, True, [])
+def test_empty_contradictory_or_invalid_change_is_not_sent(sadik, scripted, arguments, message):
+    result = sadik("user", *arguments)
+    assert (result.code, message in result.err, scripted.asked) == (2, True, [])
 
 
-def test_password_that_is_no_text_is_refused(sadik, scripted, tmp_path):
-    """It would have to be typed."""
+def test_binary_password_is_refused(sadik, scripted, tmp_path):
+    """A user must be able to type it."""
     password = tmp_path / "password"
     password.write_bytes(b"\xff\xfe" * 10)
-    ran = sadik("user", "add", "ann", "--password-file", str(password))
-    assert (ran.code, scripted.asked) == (2, [])
+    result = sadik("user", "add", "ann", "--password-file", str(password))
+    assert (result.code, scripted.asked) == (2, [])
 
 
 def test_users_are_listed_and_removed(sadik, scripted):

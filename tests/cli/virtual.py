@@ -1,7 +1,7 @@
-"""Runs the program ``sadik`` against a cluster in virtual time.
+"""Runs the ``sadik`` program against a cluster in virtual time.
 
-The program is no part of the simulated world. It runs in a thread of its own, and sends one request at a
-time. Each answer is one step of the world, during which the program waits.
+The program is not part of the simulation. It runs in its own thread, and sends one request at a time. Each
+request is served in one step of the simulation, during which the program waits.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from tests.api.http.exact_nodes import ask
 from tests.cli.conftest import Ran
 from tests.node.cluster import Cluster
 
-_WAY_S = 0.02
-"""The time that a request takes to its node, so that the cluster goes on while the program polls."""
+_LATENCY_S = 0.02
+"""The time that a request takes to reach its node, so that the cluster advances while the program polls."""
 Step = Callable[[Awaitable[Any]], Any]
-"""The function of ``in_steps``."""
+"""The function that ``in_steps`` yields."""
 
 
 def sadik(
@@ -35,10 +35,10 @@ def sadik(
     balancer: Callable[[], str] | None = None,
     body_bytes_max: int | None = None,
 ) -> Ran:
-    """Run the program, which asks n1 first.
+    """Run the program, which contacts n1 first.
 
     Args:
-        before: Is called with node, method and target before each request.
+        before: Called with the node, method and target before each request.
         balancer: Picks the node for each request. The program then reaches no other address.
         body_bytes_max: A proxy refuses larger bodies with 413.
     """
@@ -70,11 +70,11 @@ def sadik(
         program = pool.submit(main, ["--node", "balancer:80" if balancer else "n1:80", *arguments])
         program.add_done_callback(lambda _: requests.put(None))
         while (request := requests.get()) is not None:
-            future, *asked = request
+            future, *fields = request
             try:
                 if before is not None:
-                    before(*asked[:3])
-                future.set_result(step(_answer(nodes, *asked)))
+                    before(*fields[:3])
+                future.set_result(step(_answer(nodes, *fields)))
             except Exception as error:  # noqa: BLE001  The program's thread raises it, and so ends.
                 future.set_exception(error)
         return Ran(program.result(), out.getvalue(), err.getvalue())
@@ -85,7 +85,7 @@ async def _in_this_thread(function: Callable[..., Any], *arguments: Any, **named
 
 
 async def _answer(nodes: Cluster, name: str, method: str, target: str, headers: Any, body: Any) -> HttpReply:
-    await nodes.pass_s(_WAY_S)
+    await nodes.pass_s(_LATENCY_S)
     answer = await ask(nodes, name, method, target, headers, body)
     if target != "/v1/members":
         return HttpReply(answer.status, answer.headers, answer.body)

@@ -1,8 +1,8 @@
-"""Nodes that answer as a test tells them: RESP over real sockets, no store behind.
+"""Fake nodes with scripted replies: RESP over real sockets, with no store behind them.
 
-A node's ``script`` is called with each command that is not part of the greeting or a question for the layout;
-what it returns is sent: bytes, ``SILENCE`` for no answer to this and all that follows on the connection
-(which the script is not asked about), ``CUT`` for a connection that ends instead.
+A node's ``script`` is called with each command other than the handshake and SADIK.LAYOUT, and returns the
+reply as bytes. It may also return ``CUT``, which closes the connection, or ``SILENCE``, after which the node
+answers nothing more on that connection and no longer calls the script for it.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ ROUNDS_MAX: Final = 2000
 Script = Callable[[list[bytes]], bytes]
 
 QUICK: Final = Limits(timeout_ms=10_000, attempt_timeout_ms=300, connect_timeout_ms=1_000)
-"""Short where a test waits for it to pass."""
+"""Only the timeouts that tests wait for are short."""
 
 
 class FakeNode:
-    """One listener.
+    """One listening socket.
 
     Attributes:
-        script: See above.
-        layout: The answer to SADIK.LAYOUT, raw, or one of the signs.
-        hello, use: The answers to HELLO and SADIK.USE.
-        commands: What the script was asked, in order.
-        greetings: HELLO and SADIK.USE as they came.
-        asked: Times that the layout was asked for.
-        connections: Open now; ``connected`` counts all there were.
-        reads: Cleared, it reads no further command until it is set again.
+        script: See the module docstring.
+        layout: The raw reply to SADIK.LAYOUT, or ``SILENCE`` or ``CUT``.
+        hello, use: The replies to HELLO and SADIK.USE.
+        commands: The commands for the script, in order.
+        greetings: The HELLO and SADIK.USE commands that were received.
+        asked: The number of SADIK.LAYOUT requests.
+        connections: The number of open connections; ``connected`` counts all that were ever accepted.
+        reads: While this event is cleared, the node reads no further command.
     """
 
     def __init__(self, script: Script | None = None) -> None:
@@ -78,7 +78,7 @@ class FakeNode:
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:
-        """As a process that dies: nothing listens, every connection ends."""
+        """Simulate a crash: stop listening and abort every connection."""
         server, self._server = self._server, None
         if server is not None:
             server.close()
@@ -110,7 +110,7 @@ class FakeNode:
                     answer = self._answer(command)
                     if answer == CUT:
                         break
-                    # What came after would be taken for the answer that is owed.
+                    # A later reply would be mistaken for the missing one.
                     silent = answer == SILENCE
                     if not silent:
                         writer.write(answer)
@@ -149,7 +149,7 @@ async def read_command(reader: asyncio.StreamReader) -> list[bytes] | None:
 
 @asynccontextmanager
 async def fakes(*nodes: FakeNode) -> AsyncIterator[None]:
-    """All of them, started."""
+    """Run all the given nodes."""
     async with AsyncExitStack() as stack:
         for node in nodes:
             await stack.enter_async_context(node)
@@ -165,8 +165,10 @@ def lay_out(
     tell: Sequence[FakeNode] | None = None,
     is_strong: bool = False,
 ) -> None:
-    """Have ``tell``, or all of the nodes, answer with this layout: ``n0``, ``n1`` ... and a row of node
-    numbers for each partition; by default one partition that all keep.
+    """Make the nodes in ``tell`` (by default all) report this layout.
+
+    The nodes are named ``n0``, ``n1`` and so on. ``rows`` has the node numbers of each partition's replicas.
+    By default there is one partition, on all nodes.
     """
     rows = rows or [range(len(nodes))]
     width = len(rows[0])
@@ -195,7 +197,7 @@ def bulk(data: bytes) -> bytes:
 def context_of(
     key: bytes, *entries: tuple[int, int], hint: int | None = None, cleared_at: int = 0, bucket: bytes = b"0"
 ) -> bytes:
-    """As a node makes it."""
+    """Encode a context as a node does."""
     return encode_context(entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, floor=cleared_at)
 
 
@@ -206,7 +208,7 @@ def values(context: bytes, *payloads: bytes, expires_at_ms: int = -1) -> bytes:
 
 
 def nothing(command: list[bytes]) -> bytes:
-    """A script: no key exists, every write is done."""
+    """A script in which no key exists and every write succeeds."""
     return values(b"") if command[0] == b"SADIK.GET" else NULL
 
 
@@ -215,23 +217,23 @@ def client(*nodes: FakeNode, limits: Limits = QUICK, monotonic: bool = True) -> 
 
 
 async def turns(count: int = 20) -> None:
-    """Let whoever could go on do so."""
+    """Let the event loop run for ``count`` turns."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    """Wait until something holds; at most some seconds."""
+    """Wait for a condition, for a few seconds at most."""
     for _ in range(ROUNDS_MAX):
         if holds():
             return
         await asyncio.sleep(0.005)
-    raise AssertionError("it did not come to hold")
+    raise AssertionError("the condition never became true")
 
 
 @contextmanager
 def running_in_thread(node: FakeNode) -> Iterator[Callable[[Callable[[], Any]], None]]:
-    """The node in a loop of its own, and a way to call things there."""
+    """Run the node in its own thread and event loop. Yields a function that waits there for a condition."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()

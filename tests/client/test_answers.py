@@ -1,4 +1,4 @@
-"""What nodes answer becomes values and errors that say what is certain."""
+"""How replies are turned into values, and into errors that say whether a write may have been applied."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ from tests.client.fake_nodes import KEY, FakeNode, client
         ("STRANGE news", SadikError, None),
     ],
 )
-def test_errors_are_raised_as_what_they_are(reply, kind, maybe_applied):
-    """By the code in front; none of these is worth a second try."""
+def test_error_code_selects_the_exception_class(reply, kind, maybe_applied):
+    """None of these errors is retried."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: f"-{reply}\r\n".encode()) as node, client(node) as session:
@@ -64,8 +64,8 @@ def test_errors_are_raised_as_what_they_are(reply, kind, maybe_applied):
 @pytest.mark.parametrize(
     "reply", [b":1\r\n", b"*1\r\n+x\r\n", b"*2\r\n+x\r\n*1\r\n*2\r\n+x\r\n:1\r\n", b"*2\r\n_\r\n*0\r\n"]
 )
-def test_answer_of_another_form_is_an_error(reply):
-    """Not a value made up from what came."""
+def test_malformed_reply_to_a_read_is_a_protocol_error(reply):
+    """The client does not guess a value from it."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: reply) as node, client(node) as session:
@@ -76,7 +76,7 @@ def test_answer_of_another_form_is_an_error(reply):
 
 
 def test_write_answered_by_a_number_may_have_been_applied():
-    """Whatever that node did, nobody knows."""
+    """The client cannot know what that node did."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: b":1\r\n") as node, client(node) as session:
@@ -88,7 +88,7 @@ def test_write_answered_by_a_number_may_have_been_applied():
 
 @pytest.mark.parametrize("reply", [b"-INTERNAL internal error; it may have been applied\r\n", b":1\r\n"])
 def test_many_writes_say_that_one_may_have_been_applied(reply):
-    """Whatever the class of its error."""
+    """This holds for any class of error."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: reply) as node, client(node) as session:
@@ -99,8 +99,8 @@ def test_many_writes_say_that_one_may_have_been_applied(reply):
     asyncio.run(scenario())
 
 
-def test_quota_says_when_to_come_back():
-    """From the node's text; an older node's has none."""
+def test_throttling_error_has_the_retry_delay():
+    """The delay is parsed from the error text. Older nodes send none."""
     code = TooManyRequests.code
     assert failure_of(ErrorReply(f"{code} try again in 250 ms")).retry_after_ms == 250
     assert failure_of(ErrorReply(f"{code} later")).retry_after_ms == 0
@@ -117,13 +117,13 @@ def test_quota_says_when_to_come_back():
         ("STORAGE a sync failed", False),
     ],
 )
-def test_only_what_was_surely_not_done_is_tried_again(text, refused):
-    """Else one increment could count twice."""
+def test_only_requests_that_were_certainly_not_applied_are_retried(text, refused):
+    """Otherwise an increment could count twice."""
     assert is_refused(ErrorReply(text)) is refused
 
 
 def test_error_of_a_newer_node_keeps_its_code():
-    """No class says it here."""
+    """No exception class identifies an unknown code, so it stays in the message."""
     error = failure_of(ErrorReply("NEWCODE what it is"))
     assert (type(error), str(error)) == (SadikError, "NEWCODE what it is")
 
@@ -131,6 +131,6 @@ def test_error_of_a_newer_node_keeps_its_code():
 @pytest.mark.parametrize(
     "reply", [None, b"", [b"c"], [b"c", [[b"v", 1]]], [b"c", [[b"v", b"1", 1]]], [None, []], [b"c", b"v"]]
 )
-def test_answer_to_a_read_that_is_none_is_an_error(reply):
+def test_read_reply_refuses_malformed_replies(reply):
     with pytest.raises(ProtocolError, match=r"SADIK\.GET"):
         read_reply(reply)

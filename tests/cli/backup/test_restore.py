@@ -1,4 +1,4 @@
-"""Restore gives buckets the properties that the backup has, by the documents that nodes take and give."""
+"""Restore gives each bucket its backed-up properties, through the JSON documents of the HTTP API."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 
 
-class Cluster:
-    """A session and its node, with one bucket."""
+class FakeCluster:
+    """A fake CLI session and its node, with one bucket."""
 
     has_keys = False
 
@@ -81,26 +81,26 @@ class Cluster:
 def test_buckets_get_their_properties_back(wanted: BucketProperties) -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", wanted, 1)
-    cluster = Cluster(BucketProperties())
+    cluster = FakeCluster(BucketProperties())
     for _ in range(2):
         set_buckets(cluster, buckets)
         assert (cluster.properties, cluster.notes) == (wanted, [])
 
 
-def test_other_properties_stay_and_are_told() -> None:
+def test_existing_properties_are_kept_with_a_note() -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n=5), 1)
-    known = BucketProperties(n="ams=1,fra=1")
-    cluster = Cluster(known)
+    existing = BucketProperties(n="ams=1,fra=1")
+    cluster = FakeCluster(existing)
     set_buckets(cluster, buckets)
-    assert cluster.properties == known
+    assert cluster.properties == existing
     assert cluster.notes == ["bucket carts keeps its current properties in this cluster"]
 
 
-def test_properties_that_the_cluster_cannot_have_are_told() -> None:
+def test_properties_that_the_cluster_refuses_are_reported() -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n="elsewhere=1"), 1)
-    cluster = Cluster(BucketProperties())
+    cluster = FakeCluster(BucketProperties())
     set_buckets(cluster, buckets)
     assert cluster.properties == BucketProperties()
     (note,) = cluster.notes
@@ -110,7 +110,7 @@ def test_properties_that_the_cluster_cannot_have_are_told() -> None:
 def test_bucket_keeps_the_slots_that_it_has_in_a_new_cluster() -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n=5), 1)
-    cluster = Cluster(BucketProperties(slots=True))
+    cluster = FakeCluster(BucketProperties(slots=True))
     set_buckets(cluster, buckets)
     assert (cluster.properties, cluster.notes) == (BucketProperties(n=5, slots=True), [])
 
@@ -118,7 +118,7 @@ def test_bucket_keeps_the_slots_that_it_has_in_a_new_cluster() -> None:
 def test_bucket_with_keys_gets_all_properties_but_slots() -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n=5, slots=True), 1)
-    cluster = Cluster(BucketProperties())
+    cluster = FakeCluster(BucketProperties())
     cluster.has_keys = True
     set_buckets(cluster, buckets)
     assert cluster.properties == BucketProperties(n=5)
@@ -126,27 +126,27 @@ def test_bucket_with_keys_gets_all_properties_but_slots() -> None:
 
 
 @pytest.mark.parametrize(
-    ("known", "n", "has_keys", "is_strong", "note"),
+    ("existing", "n", "has_keys", "is_strong", "note"),
     [
         (BucketProperties(n=2), 5, False, True, "keeps its current properties in this cluster"),
         (BucketProperties(), "elsewhere=1", False, True, "keeps the default properties"),
         (BucketProperties(), 5, True, False, "stays eventually consistent"),
     ],
 )
-def test_bucket_becomes_exact_without_its_other_properties_unless_it_has_keys(
-    known: BucketProperties, n: int | str, has_keys: bool, is_strong: bool, note: str
+def test_bucket_becomes_strongly_consistent_despite_other_properties_unless_it_has_keys(
+    existing: BucketProperties, n: int | str, has_keys: bool, is_strong: bool, note: str
 ) -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n=n, consistent=True), 1)
-    cluster = Cluster(known)
+    cluster = FakeCluster(existing)
     cluster.has_keys = has_keys
     set_buckets(cluster, buckets)
-    assert (cluster.properties.n, bool(cluster.properties.consistent)) == (known.n, is_strong)
+    assert (cluster.properties.n, bool(cluster.properties.consistent)) == (existing.n, is_strong)
     assert cluster.notes[-1].startswith(f"bucket carts {note}")
 
 
 @pytest.mark.parametrize("phase", ConversionPhase)
-def test_a_node_that_stopped_while_it_filled_a_bucket_names_the_spare_one(phase: ConversionPhase) -> None:
+def test_conversion_interrupted_while_filling_reports_the_spare_bucket(phase: ConversionPhase) -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.convert(b"carts", Conversion(1, phase, 0, NodeId("n1"), True, b"{}"))
     named = [gap.split()[-1].encode() for gap in half_converted(buckets)]

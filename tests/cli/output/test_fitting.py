@@ -28,8 +28,9 @@ def printed(parts, width):
     ],
 )
 def test_members_fit_into_80_columns_with_whole_addresses(host, name):
-    """Cause: a narrow terminal broke them over two lines, and nobody could copy one. Cure: other columns go;
-    where that is not enough, each member is a list.
+    """Regression: a narrow terminal wrapped addresses, so they could not be copied.
+
+    Now other columns are dropped. If that is not enough, each member is printed as a list.
     """
     ports = {"resp": f"{host}:7379", "http": f"{host}:7380", "peer": f"{host}:7381"}
     document = {"members": [member(0, node=name, host=name, zone="eu-west-1a", **ports)]}
@@ -41,8 +42,8 @@ def test_members_fit_into_80_columns_with_whole_addresses(host, name):
     assert "eu-west-1a" in wide
 
 
-def test_prose_is_broken_between_words():
-    """In a table without columns to spare, and nothing of it is lost."""
+def test_prose_wraps_between_words():
+    """In a table with no column to drop, the text wraps and none of it is lost."""
     rows = tables.table("profile", "faults")
     rows.add_row("default", " ".join(["power cut"] * 20))
     lines = printed([rows], 60).splitlines()
@@ -50,8 +51,8 @@ def test_prose_is_broken_between_words():
     assert " ".join(lines).split().count("power") == 20
 
 
-def test_what_was_left_out_is_named():
-    """Else nobody knows that there is more to see."""
+def test_omitted_columns_are_listed():
+    """Otherwise the user would not know that there is more to see."""
     explanation = printed(tables.explain(EXPLANATION, NOW_MS + 100_000), 80)
     assert explanation.splitlines()[-1] == "left out: by (--wide shows all)"
     assert max(map(len, explanation.splitlines())) <= 80
@@ -59,7 +60,7 @@ def test_what_was_left_out_is_named():
 
 
 def test_wide_shows_all_columns(sadik, scripted, monkeypatch):
-    """However narrow the terminal is; programs that read a pipe get whole lines without asking."""
+    """This holds at any terminal width. Output to a pipe has all columns even without ``--wide``."""
     scripted.on("GET", "/v1/members", MEMBERS)
     monkeypatch.setenv("COLUMNS", "60")
     assert "zone" not in sadik("members").out.splitlines()[0]

@@ -1,4 +1,4 @@
-"""Facts as people read them: units, lengths of time, and text that no terminal obeys."""
+"""Human-readable formatting: units, durations, and escaping of terminal control characters."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_sizes_have_a_unit(count, text):
     assert tables.size(count) == text
 
 
-def test_time_in_the_future_is_now():
+def test_time_in_the_future_is_shown_as_now():
     """Another machine's clock may be ahead."""
     assert tables.ago(NOW_MS, NOW_MS + 5000) == "0ms ago"
 
@@ -52,12 +52,12 @@ def test_time_in_the_future_is_now():
         (b"x" * 1_000_000, "x" * 59 + "\u2026"),
     ],
 )
-def test_preview_is_one_line_that_no_terminal_obeys(payload, text):
+def test_preview_is_one_line_with_control_characters_escaped(payload, text):
     """A stored value must not be able to drive the operator's terminal."""
     assert tables.preview(payload) == text
 
 
-def test_members_fold_the_processes_of_a_node() -> None:
+def test_members_groups_the_processes_of_a_node() -> None:
     processes = [{"node": "a", "state": "alive"}, {"node": "a~2", "state": "dead"}]
     nodes = [{"node": "a", "state": "suspect", "processes": processes}, {"node": "b", "state": "alive"}]
 

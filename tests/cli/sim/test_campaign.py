@@ -1,4 +1,5 @@
-"""``sadik sim campaign`` runs seeds that were never run, and ``sadik sim trial`` tells the story of one."""
+"""``sadik sim campaign`` runs seeds that were never run, and ``sadik sim trial`` prints the timeline of
+one."""
 
 from __future__ import annotations
 
@@ -38,7 +39,7 @@ def sim(capsys, monkeypatch, tmp_path):
     return run
 
 
-def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
+def test_campaign_resumes_after_the_seeds_that_have_passed(sim, tmp_path):
     code, text = sim("campaign", "--first-seed", 10, "--seeds", 2, "--passed", "passed.json")
     assert (code, text.splitlines()[-1]) == (0, "2 seeds from 10 in 0 s of CPU time: no violation")
     assert "law 4 one order has an allowed exception in 1 seed, such as 11: twice" in text
@@ -49,14 +50,14 @@ def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
     assert json.loads((tmp_path / "passed.json").read_text()) == {"first_seed": 10, "seeds": 2}
 
 
-def test_a_campaign_without_a_first_seed_draws_one_and_ends_with_its_time(sim):
+def test_campaign_without_a_first_seed_draws_one_and_stops_at_its_deadline(sim):
     documents = [json.loads(sim("campaign", "--minutes", 0, "--json")[1]) for _ in range(2)]
     assert [document["seeds"] for document in documents] == [1, 1]
     assert documents[0]["first_seed"] != documents[1]["first_seed"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_trial_tells_the_story_of_a_plan(sim, tmp_path, encoding):
+def test_trial_prints_the_timeline_of_a_plan(sim, tmp_path, encoding):
     (tmp_path / "plan.json").write_text(json.dumps(PLAN), encoding)
     code, text = sim("trial", "--plan", "plan.json")
     assert (code, text.splitlines()[-1]) == (0, "no violation")
@@ -72,14 +73,14 @@ def test_a_trial_tells_the_story_of_a_plan(sim, tmp_path, encoding):
         (["campaign", "--passed", "other.json"], "other.json is not a record of passed seeds"),
     ],
 )
-def test_bad_input_is_refused_by_name(sim, tmp_path, arguments, reason):
+def test_bad_input_is_refused_with_a_reason(sim, tmp_path, arguments, reason):
     (tmp_path / "other.json").write_text("{}")
     code, text = sim(*arguments)
     assert code == 2
     assert reason in text
 
 
-def test_a_campaign_of_sites_skips_the_other_seeds(sim, monkeypatch):
+def test_only_sites_skips_the_other_seeds(sim, monkeypatch):
     tried = []
     monkeypatch.setattr(campaign, "try_seed", lambda seed: tried.append(seed) or Verdict(seed))
     assert sim("campaign", "--first-seed", 0, "--seeds", 20, "--only-sites")[0] == 0
@@ -89,7 +90,7 @@ def test_a_campaign_of_sites_skips_the_other_seeds(sim, monkeypatch):
     assert "--only-sites, which skips seeds" in text
 
 
-def test_a_campaign_of_absences_skips_the_other_seeds(sim, monkeypatch):
+def test_only_absent_skips_the_other_seeds(sim, monkeypatch):
     tried = []
     monkeypatch.setattr(campaign, "try_seed", lambda seed: tried.append(seed) or Verdict(seed))
     assert sim("campaign", "--first-seed", 0, "--seeds", 20, "--only-absent")[0] == 0
@@ -148,7 +149,7 @@ def test_an_interrupted_campaign_says_how_to_run_exactly_the_remaining_seeds(sim
     assert tried[:5] == tried[5:]
 
 
-def test_progress_and_failures_are_logged_beside_the_json(sim, monkeypatch):
+def test_progress_and_failures_are_logged_in_json_mode_too(sim, monkeypatch):
     monkeypatch.setattr("sadik.cli.sim.campaign._LOG_INTERVAL_NS", 0)
     _, text = sim("campaign", "--first-seed", 12, "--seeds", 2, "--json")
     document, end = json.JSONDecoder().raw_decode(text)

@@ -32,7 +32,7 @@ def test_a_required_model_decides_the_exit_code(check):
     assert [check(EXAMPLE, "--require", model)[0] for model in required] == [0, 1, 1]
 
 
-def test_what_was_not_judged_is_not_kept_in_text_json_and_exit_code(check, tmp_path):
+def test_unchecked_model_does_not_pass_in_text_json_or_exit_code(check, tmp_path):
     operations = [
         Operation(0, 0, 0, 0, b"k", "read", "n1", 0, 1, "done"),
         Operation(1, 0, 0, 1, b"expiring", "blind", "n1", 2, 3, "done", value=b"v", ttl_ms=50),
@@ -49,7 +49,7 @@ def test_what_was_not_judged_is_not_kept_in_text_json_and_exit_code(check, tmp_p
     assert {check(path, "--require", model["model"])[0] for model in models} == {1}
 
 
-def test_a_counter_example_of_an_exact_bucket_is_told_and_written(check, tmp_path):
+def test_counter_example_of_a_strongly_consistent_bucket_is_printed_and_written(check, tmp_path):
     requests = [
         ExactRequest(
             number, number, "n1", number, ("INCR {0}n",), replies=[1], end_ms=number + 1, outcome="done"
@@ -93,7 +93,7 @@ def test_a_counter_example_is_a_scenario_that_replays(check, tmp_path):
         ([EXAMPLE, "--out", "x"], "--out needs a run file"),
     ],
 )
-def test_wrong_words_get_one_line(check, arguments, complaint):
+def test_usage_error_is_one_line(check, arguments, complaint):
     code, out, err = check(*arguments)
     assert (code, out, err.count("\n")) == (2, "", 1)
     assert complaint in err

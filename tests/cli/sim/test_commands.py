@@ -1,4 +1,4 @@
-"""``sadik sim``: campaigns, replays, scenarios, and how they end."""
+"""``sadik sim``: campaigns, replays, scenarios, and their exit codes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SMALL = ("--operations", "10", "--nodes", "3", "--no-faults")
 
 
 def result(seed, *violations, counts=(), hash="a" * 32):
-    """A run as a campaign sees it."""
+    """Return the result of one run, as a campaign receives it."""
     return Result(seed, "default", list(violations), hash, 10, 100, Counter(dict(counts)), 3.0, 0.1)
 
 
@@ -42,7 +42,7 @@ def lost(number=4):
 
 @pytest.fixture
 def scripted(monkeypatch):
-    """Seeds give what the test says; others are clean."""
+    """Results by seed, which the test sets. All other seeds pass."""
     results = {}
     monkeypatch.setattr(campaign, "run_seed", lambda seed, *a, **k: results.get(seed) or result(seed))
     return results
@@ -64,7 +64,7 @@ def sim(capsys, monkeypatch):
 
 
 def test_a_campaign_of_real_seeds(sim):
-    """What is counted is what has run."""
+    """The summary counts what actually ran."""
     code, out, _ = sim("run", "--seeds", "2", "--first-seed", "7", "--json", *SMALL)
     document = json.loads(out)
     assert (code, document["passed"], document["seeds"], document["first_seed"]) == (0, True, 2, 7)
@@ -82,8 +82,8 @@ def test_table_for_people_fits_eighty_columns(sim, scripted):
     assert "100 (from 1 on; 2 ran twice)" in out
 
 
-def test_a_violation_fails_and_says_how_to_see_it(sim, scripted):
-    """One command, with all options that made the run what it was."""
+def test_violation_fails_and_prints_the_replay_command(sim, scripted):
+    """The command includes every option that affected the run."""
     scripted[5] = result(5, lost())
     code, out, err = sim("run", "--seeds", "9", "--profile", "disks", "--nodes", "4")
     assert code == 1
@@ -103,13 +103,13 @@ def test_a_failing_seed_is_in_the_document(sim, scripted):
     assert document["failed"][0]["violations"][0]["operations"] == [4]
 
 
-def test_fail_fast_stops_at_the_first(sim, scripted):
+def test_fail_fast_stops_at_the_first_failure(sim, scripted):
     scripted[2] = result(2, lost())
     _, out, _ = sim("run", "--seeds", "50", "--fail-fast", "--json")
     assert json.loads(out)["seeds"] == 2
 
 
-def test_an_interrupted_campaign_is_summed_up(sim, monkeypatch):
+def test_interrupted_campaign_prints_its_summary(sim, monkeypatch):
     """Ctrl-C after an hour must not throw the hour away."""
 
     def run(seed, *arguments, **more):
@@ -118,7 +118,7 @@ def test_an_interrupted_campaign_is_summed_up(sim, monkeypatch):
         return result(seed)
 
     monkeypatch.setattr(campaign, "run_seed", run)
-    # Ignored, where the tests themselves run in the background.
+    # SIGINT is ignored if the tests themselves run in the background.
     before = signal.getsignal(signal.SIGINT)
     code, out, err = sim("run", "--seeds", "50", "--json")
     assert code == 130
@@ -128,7 +128,7 @@ def test_an_interrupted_campaign_is_summed_up(sim, monkeypatch):
 
 
 def test_a_run_that_differs_the_second_time_fails(sim, monkeypatch):
-    """A simulation that is not deterministic proves nothing: its seeds cannot be looked at again."""
+    """A simulation that is not deterministic proves nothing, because its seeds cannot be replayed."""
     hashes = iter(range(1000))
     monkeypatch.setattr(campaign, "run_seed", lambda seed, *a, **k: result(seed, hash=f"{next(hashes):032x}"))
     code, out, _ = sim("run", "--seeds", "1", "--first-seed", "100")
@@ -149,15 +149,15 @@ def test_a_run_that_differs_the_second_time_fails(sim, monkeypatch):
         (("--seeds", "1000", "--no-faults"), 0),
     ],
 )
-def test_rare_states_decide_for_large_campaigns(sim, scripted, arguments, code):
-    """What was never reached was not tested; but a profile without faults cannot reach it."""
-    found, out, _ = sim("run", *arguments)
-    assert found == code
+def test_large_campaign_fails_if_a_rare_state_is_never_reached(sim, scripted, arguments, code):
+    """A state that was never reached was not tested. But a profile without faults cannot reach it."""
+    actual_code, out, _ = sim("run", *arguments)
+    assert actual_code == code
     never = "fault split" if "network" in arguments else "three siblings"
     assert (f"never reached: {never}" in " ".join(out.split())) is (code == 1)
 
 
-def test_what_was_reached_is_counted(sim, scripted):
+def test_reached_states_and_faults_are_counted(sim, scripted):
     every = dict.fromkeys((*RARE, *PROFILES["default"].wanted), 1) | {"fault split": 2}
     for seed in range(1, 4):
         scripted[seed] = result(seed, counts=every)
@@ -187,7 +187,7 @@ def test_wrong_usage_is_one_line(sim, arguments, message):
     assert err.count("\n") == 1
 
 
-def test_replay_tells_the_story_and_the_same_hash(sim):
+def test_replay_prints_the_timeline_and_the_same_hash(sim):
     """The hash is the one that the campaign saw: it is the same run."""
     code, out, _ = sim("replay", "3", *SMALL)
     again = json.loads(sim("replay", "3", "--json", *SMALL)[1])
@@ -199,7 +199,7 @@ def test_replay_tells_the_story_and_the_same_hash(sim):
     assert "GOSSIP" not in out
 
 
-def test_replay_tells_a_run_of_an_exact_bucket_with_one_line_for_each_event(sim):
+def test_replay_of_a_strongly_consistent_run_prints_one_line_per_event(sim):
     code, out, _ = sim("replay", "1", "--profile", "exact")
     assert code == 0
     assert "the strongly consistent bucket gets" in out
@@ -208,10 +208,12 @@ def test_replay_tells_a_run_of_an_exact_bucket_with_one_line_for_each_event(sim)
     assert all(line[:10].strip().replace(".", "").isdigit() for line in events)
 
 
-def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
+def test_plan_tables_show_every_kind_of_fault_layout_change_and_step():
     def kinds(literals):
         return [
-            kind for one in get_args(literals) for kind in ([one] if isinstance(one, str) else kinds(one))
+            kind
+            for member in get_args(literals)
+            for kind in ([member] if isinstance(member, str) else kinds(member))
         ]
 
     plan = replace(
@@ -222,20 +224,20 @@ def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
         exact_steps=tuple(StrongStep(0, 0, 0, way, ("GET {0}a",)) for way in kinds(Way)),
     )
     tables = [
-        one
-        for one in sim_tables.shrunk(plan, plan, result(1), "") + sim_tables.plan(plan)
-        if isinstance(one, Table)
+        part
+        for part in sim_tables.shrunk(plan, plan, result(1), "") + sim_tables.plan(plan)
+        if isinstance(part, Table)
     ]
-    told = {table.columns[0].header: table for table in tables}
-    assert len(set(map(str, told["layout"].columns[0].cells))) == len(plan.rearrangements)
-    assert len(set(map(str, told["fault"].columns[-1].cells))) == len(plan.disturbances)
-    assert (told["client"].row_count, told["strong client"].row_count) == (
+    by_header = {table.columns[0].header: table for table in tables}
+    assert len(set(map(str, by_header["layout"].columns[0].cells))) == len(plan.rearrangements)
+    assert len(set(map(str, by_header["fault"].columns[-1].cells))) == len(plan.disturbances)
+    assert (by_header["client"].row_count, by_header["strong client"].row_count) == (
         len(plan.steps),
         len(plan.exact_steps),
     )
 
 
-def test_a_reader_who_leaves_a_replay_causes_no_fault_in_the_run(sim, monkeypatch, tmp_path):
+def test_broken_pipe_during_a_replay_does_not_affect_the_run(sim, monkeypatch, tmp_path):
     def closed(line=""):
         if line:
             raise BrokenPipeError
@@ -273,14 +275,14 @@ def test_a_run_takes_a_placement(sim):
     assert (code, "available: balanced, copysets, tokens" in err) == (2, True)
 
 
-def test_replay_with_everything(sim):
+def test_replay_shows_disk_and_gossip_events_on_request(sim):
     _, out, _ = sim("replay", "3", "--disk", "--noise", *SMALL)
     assert " disk " in out
     assert "GOSSIP" in out
 
 
-def test_replay_keeps_the_history(sim, tmp_path):
-    """For other programs, and for the checkers."""
+def test_replay_writes_the_history_to_a_file(sim, tmp_path):
+    """Other programs and the checkers can read it."""
     from sadik.sim.checkers import judge
     from sadik.sim.history import decode_lines
 
@@ -297,7 +299,7 @@ def shrinker_with(run):
 
 
 def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
-    """What is left of a failing seed is a file, and a command."""
+    """A failing seed is reduced to a plan file and the command that replays it."""
     marked = draw_plan(3, nodes=3, operations=10, faults=False).steps[4]
 
     def run(plan):
@@ -310,7 +312,7 @@ def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
     assert f"sadik sim replay --plan {path}" in "".join(out.split("\n"))
     assert decode_plan(path.read_bytes()).steps == (marked,)
     assert sim("replay", "--plan", str(path))[0] == 0
-    # As PowerShell writes it again.
+    # PowerShell rewrites the file as UTF-16 with CRLF.
     path.write_bytes(path.read_text().replace("\n", "\r\n").encode("utf-16"))
     assert sim("replay", "--plan", str(path))[0] == 0
 
@@ -338,7 +340,7 @@ def test_a_seed_that_does_not_fail_is_not_shrunk(sim):
 
 
 def test_scenarios_are_compared_and_updated(sim, tmp_path):
-    """A difference is shown as one; --update makes it what is expected."""
+    """A mismatch is shown as a diff, and --update accepts the actual output."""
     path = tmp_path / "one.txt"
     path.write_text("# One.\ncluster A\nshow cart\n    A  something\n")
     code, out, _ = sim("scenario", str(tmp_path))
@@ -352,7 +354,7 @@ def test_scenarios_are_compared_and_updated(sim, tmp_path):
     assert "A  nothing" in sim("scenario", "--show", str(path))[1]
 
 
-def test_one_scenario_is_recorded_for_the_page(sim, tmp_path):
+def test_scenario_is_recorded_for_the_html_viewer(sim, tmp_path):
     path, run = tmp_path / "one.txt", str(tmp_path / "run.jsonl")
     path.write_text("cluster A\nalice@A> SET cart milk\n")
     assert sim("scenario", "--update", "--record", run, str(path))[0] == 0
@@ -374,4 +376,4 @@ def test_profiles_are_listed(sim):
     code, out, _ = sim("profiles")
     assert code == 0
     assert "power cut" in out
-    assert {one["profile"] for one in json.loads(sim("profiles", "--json")[1])} >= {"default", "calm"}
+    assert {entry["profile"] for entry in json.loads(sim("profiles", "--json")[1])} >= {"default", "calm"}

@@ -1,4 +1,4 @@
-"""``sadik study``: the list, a table, a report, and what is refused before any work."""
+"""``sadik study``: the list of studies, tables, reports, and usage errors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from sadik.study.catalogue import STUDIES
 
-OWN = '''"""Is <one> less than two?
+CUSTOM_STUDY = '''"""Is <one> less than two?
 
 The "method", in a paragraph.
 """
@@ -46,32 +46,31 @@ def study(capsys, monkeypatch):
 
 
 @pytest.fixture
-def own(tmp_path):
+def custom_study(tmp_path):
     path = tmp_path / "mine.py"
-    path.write_text(OWN)
+    path.write_text(CUSTOM_STUDY)
     return path
 
 
 def test_list_has_every_study(study):
-    """With its question and the usual time."""
+    """Each study has its research question and its typical run time."""
     code, out, _ = study()
     assert code == 0
     assert [line.split()[0] for line in out.splitlines() if line.split()[0] in STUDIES] == list(STUDIES)
     document = json.loads(study("--json")[1])
-    assert [one["study"] for one in document] == list(STUDIES)
-    assert all(one["seconds"] > 0 and one["title"].endswith("?") for one in document)
+    assert [entry["study"] for entry in document] == list(STUDIES)
+    assert all(entry["seconds"] > 0 and entry["title"].endswith("?") for entry in document)
 
 
-def test_table_and_published_figures(study, own):
-    """People see both, with the difference."""
-    code, out, _ = study(own)
+def test_table_shows_published_results_and_the_difference(study, custom_study):
+    code, out, _ = study(custom_study)
     assert code == 0
     assert "Is <one> less than two?" in out
     assert "One is <less>." in out
     assert ["<b>", "2", "4.1", "4.5", "-0.4", "0.9111"] in [line.split() for line in out.splitlines()]
 
 
-def test_a_wide_table_comes_in_parts_that_repeat_the_names_of_rows(study, tmp_path):
+def test_wide_table_is_split_into_parts_that_repeat_the_row_names(study, tmp_path):
     path = tmp_path / "wide.py"
     path.write_text(
         "from sadik.study import *\n"
@@ -102,9 +101,9 @@ def test_output_to_a_pipe_is_narrow_and_has_no_empty_columns(study, tmp_path, mo
     assert json.loads(study(path, "--json")[1])["columns"][:4] == ["setting", "r", "rare", "unknown"]
 
 
-def test_json_is_the_table_with_its_notes(study, own):
+def test_json_is_the_table_with_its_notes(study, custom_study):
     """Programs get all digits, and nothing else on standard output."""
-    code, out, _ = study(own, "--json", "--seed", 3)
+    code, out, _ = study(custom_study, "--json", "--seed", 3)
     assert code == 0
     assert json.loads(out) == {
         "study": "mine",
@@ -129,15 +128,15 @@ class Page(HTMLParser):
         self.text.append(data)
 
 
-def test_report_is_whole(study, own, tmp_path):
-    """One page with plots that asks no network for anything, and the figures as CSV."""
+def test_report_is_self_contained(study, custom_study, tmp_path):
+    """It is one page with plots that loads nothing from the network, plus the data as CSV."""
     out = tmp_path / "new" / "report"
-    code, _, err = study(own, "--out", out)
+    code, _, err = study(custom_study, "--out", out)
     assert code == 0
     assert str(out / "report.html") in err
     page = Page()
     page.feed((out / "report.html").read_text())
-    assert [one for one in page.fetched if not one.startswith("#")] == []
+    assert [url for url in page.fetched if not url.startswith("#")] == []
     assert "script" not in page.tags
     assert "svg" in page.tags
     assert {'The "method", in a paragraph.', "One is <less>.", "A paper."} <= set(page.text)
@@ -169,7 +168,7 @@ def test_each_simulated_cluster_leaves_a_run_file(study, tmp_path):
     assert [(operation.key, operation.outcome) for operation in history.operations] == [(b"cart", "done")]
 
 
-def test_compare_gives_its_differences_to_programs_and_its_plots_to_people(study, tmp_path):
+def test_compare_writes_differences_as_json_and_plots_as_files(study, tmp_path):
     words = ("--vary", "R=1, 3", "--vary", "keys=5", "--effort", 0.02, "--repetitions", 2, "--jobs", 1)
     code, out, _ = study("compare", *words, "--json", "--out", tmp_path)
     document = json.loads(out)
@@ -179,21 +178,20 @@ def test_compare_gives_its_differences_to_programs_and_its_plots_to_people(study
     assert (tmp_path / "compare-4-1col.pdf").exists()
 
 
-def test_same_seed_same_report(study, own, tmp_path):
-    """But for the seconds that it took."""
+def test_same_seed_same_report(study, custom_study, tmp_path):
     for name in "ab":
-        study(own, "--out", tmp_path / name)
+        study(custom_study, "--out", tmp_path / name)
     assert (tmp_path / "a/report.html").read_text() == (tmp_path / "b/report.html").read_text()
 
 
-def test_report_without_matplotlib(study, own, tmp_path, monkeypatch):
-    """Refused with the command that helps, before any work; the table needs none."""
+def test_report_without_matplotlib_is_refused_up_front(study, custom_study, tmp_path, monkeypatch):
+    """The error gives the install command. Printing only the table does not need matplotlib."""
     monkeypatch.setattr("sadik.cli.sim.study.find_spec", lambda name: None)
-    code, _, err = study(own, "--out", tmp_path / "report")
+    code, _, err = study(custom_study, "--out", tmp_path / "report")
     assert code == 2
     assert "pip install 'matplotlib>=" in err
     assert not (tmp_path / "report").exists()
-    assert study(own)[0] == 0
+    assert study(custom_study)[0] == 0
 
 
 @pytest.mark.parametrize(
@@ -210,8 +208,7 @@ def test_report_without_matplotlib(study, own, tmp_path, monkeypatch):
         (["staleness", "--from", "nowhere"], "HOST:PORT"),
     ],
 )
-def test_wrong_words_get_one_line(study, arguments, complaint):
-    """And the code of wrong usage."""
+def test_usage_error_is_one_line_and_exits_with_2(study, arguments, complaint):
     code, out, err = study(*arguments)
     assert (code, out) == (2, "")
     assert complaint in err
@@ -219,7 +216,7 @@ def test_wrong_words_get_one_line(study, arguments, complaint):
 
 
 def test_other_commands_load_no_study():
-    """`sadik --help` and `sadik-node` start as fast as before."""
+    """Studies must not slow down the start of `sadik --help` and `sadik-node`."""
     assert util.find_spec("matplotlib")
     code = (
         "import sys\nfrom sadik.cli import main, node\nmain.command()\nnode.command()\n"
@@ -227,5 +224,5 @@ def test_other_commands_load_no_study():
     )
     command = [sys.executable, "-c", code]
     result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
-    late = ("sadik.study", "sadik.sim", "matplotlib")
-    assert [name for name in result.stdout.split() if name.startswith(late)] == []
+    lazy_modules = ("sadik.study", "sadik.sim", "matplotlib")
+    assert [name for name in result.stdout.split() if name.startswith(lazy_modules)] == []

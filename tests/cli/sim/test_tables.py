@@ -1,4 +1,4 @@
-"""Tables of simulated runs: what a reader of a trace is spared."""
+"""Tables of simulated runs: which trace lines are hidden by default."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ from sadik.cli.sim import tables as sim_tables
         ("  0.012345  client   c1 #4 read", False),
     ],
 )
-def test_what_comes_and_goes_whatever_happens_is_left_out(line, hidden):
+def test_background_noise_is_hidden_by_default(line, hidden):
     assert (not sim_tables.visible_part(line, sim_tables.hidden_kinds(disk=False, noise=False))) is hidden
     assert sim_tables.visible_part(line, sim_tables.hidden_kinds(disk=True, noise=True)) == line

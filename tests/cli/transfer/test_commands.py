@@ -1,4 +1,4 @@
-"""``sadik export`` and ``import``: pages in, pages out, and lines by the numbers that people see."""
+"""``sadik export`` and ``import``: paging in both directions, and line numbers in errors."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ def piped(sadik: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> Callabl
     return run
 
 
-def written(asked: Asked) -> Answer:
-    return Answer(document={"lines": len(asked.body.split()), "expired": 0})
+def written(request: Asked) -> Answer:
+    return Answer(document={"lines": len(request.body.split()), "expired": 0})
 
 
 def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
     pages = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(body=b"2\n"), Answer(body=b"3\n")]
     scripted.answers["GET", "/v1/lines/a%20b"] = pages
     assert sadik("export", "a b", "a b").out == "1\n2\n3\n"
-    assert [asked.path.partition("?")[2] for asked in scripted.asked] == [
+    assert [request.path.partition("?")[2] for request in scripted.asked] == [
         "cursor=0%3A",
         "cursor=7",
         "cursor=0%3A",
@@ -45,50 +45,54 @@ def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[.
 
 
 def test_an_export_fetches_exactly_one_page_ahead():
-    asked = SimpleQueue()
+    cursors = SimpleQueue()
 
     class Node:
         def ask(self, *request, query, **options):
-            asked.put(query["cursor"])
+            cursors.put(query["cursor"])
             return HttpReply(200, {"x-sadik-cursor": query["cursor"] + "1"}, query["cursor"].encode())
 
     pages = pages_of(Node(), b"b")
     assert next(pages) == b"0:"
-    assert [asked.get(timeout=30), asked.get(timeout=30)] == ["0:", "0:1"]
-    assert asked.empty()
+    assert [cursors.get(timeout=30), cursors.get(timeout=30)] == ["0:", "0:1"]
+    assert cursors.empty()
     assert next(pages) == b"0:1"
-    assert asked.get(timeout=30) == "0:11"
+    assert cursors.get(timeout=30) == "0:11"
 
 
 def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
-    """A misspelt bucket is an error, after the other buckets are printed. An empty one is none."""
+    """A misspelt bucket is an error, reported after the other buckets are printed. An empty bucket is not."""
     scripted.on("GET", "/v1/buckets", {"buckets": ["carts", "emptied"]})
     for name in ("crats", "CARTS", "zzz", "emptied", "7"):
         scripted.answers["GET", f"/v1/lines/{name}"] = [Answer(body=b"")]
     scripted.answers["GET", "/v1/lines/carts"] = [Answer(body=b"1\n")]
-    ran = sadik("export", "crats", "carts", "CARTS", "zzz")
-    assert (ran.code, ran.out) == (1, "1\n")
-    told = " ".join(ran.err.split())
+    result = sadik("export", "crats", "carts", "CARTS", "zzz")
+    assert (result.code, result.out) == (1, "1\n")
+    errors = " ".join(result.err.split())
     for words in ("no bucket crats (did you mean carts?)", "CARTS (did you mean carts?)", "no bucket zzz"):
-        assert words in told
-    ran = sadik("export", "emptied", "7")
-    assert (ran.code, ran.out, ran.err) == (0, "", "bucket emptied has no keys\nbucket 7 has no keys\n")
+        assert words in errors
+    result = sadik("export", "emptied", "7")
+    assert (result.code, result.out, result.err) == (
+        0,
+        "",
+        "bucket emptied has no keys\nbucket 7 has no keys\n",
+    )
 
 
 def test_an_export_that_fails_says_so(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
     problem = {"code": "CORRUPT", "detail": "the record cannot be read", "outcome": "refused"}
     answers = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(500, problem)]
     scripted.answers["GET", "/v1/lines/b"] = answers
-    ran = sadik("export", "b")
-    assert (ran.code, ran.out, "cannot be read" in ran.err) == (1, "1\n", True)
+    result = sadik("export", "b")
+    assert (result.code, result.out, "cannot be read" in result.err) == (1, "1\n", True)
 
 
 def test_lines_go_to_their_buckets(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
     scripted.answers["POST", "/v1/lines/a"] = scripted.answers["POST", "/v1/lines/%FF"] = written
     lines = [b'{"bucket":"a","n":1}', b'{"bucket":"a"}', b'{"bucket":"/w==","encoding":"base64"}']
-    ran = piped(b"\xef\xbb\xbf" + b"\r\n".join(lines), "import")
-    assert (ran.code, ran.out) == (0, "3 lines written\n")
-    assert [(asked.path, asked.body.split()) for asked in scripted.asked] == [
+    result = piped(b"\xef\xbb\xbf" + b"\r\n".join(lines), "import")
+    assert (result.code, result.out) == (0, "3 lines written\n")
+    assert [(request.path, request.body.split()) for request in scripted.asked] == [
         ("/v1/lines/a", lines[:2]),
         ("/v1/lines/%FF", lines[2:]),
     ]
@@ -107,10 +111,10 @@ def test_lines_go_to_their_buckets(scripted: ScriptedNode, piped: Callable[..., 
         lambda text: text.rstrip(b"\n"),
     ],
 )
-def test_lines_are_read_however_they_were_saved(
+def test_input_may_be_gzipped_utf16_or_crlf(
     scripted: ScriptedNode, piped: Callable[..., Ran], saved: Callable[[bytes], bytes]
 ) -> None:
-    """Packed, or as PowerShell writes the output of a program."""
+    """PowerShell writes the output of a program as UTF-16 with CRLF."""
     scripted.answers["POST", "/v1/lines/0"] = written
     lines = ['{"bucket":0,"key":"ä"}'.encode(), b'{"bucket":"0"}']
     assert piped(saved(b"\n".join(lines) + b"\n"), "import").out == "2 lines written\n"
@@ -121,25 +125,27 @@ def test_long_input_is_sent_in_parts(scripted: ScriptedNode, piped: Callable[...
     scripted.answers["POST", "/v1/lines/a"] = written
     line = b'{"bucket":"a","value":"%s"}' % (b"x" * 300_000)
     assert piped(b"\n".join([line] * 10), "import").out == "10 lines written\n"
-    assert [asked.body.count(b"{") for asked in scripted.asked] == [3, 3, 3, 1]
+    assert [request.body.count(b"{") for request in scripted.asked] == [3, 3, 3, 1]
 
 
-def test_limits_make_it_wait_and_not_end(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
+def test_import_waits_and_retries_when_throttled(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
     limit = Answer(429, {"code": "THROTTLED", "detail": "later", "outcome": "refused", "retry_after_ms": 20})
     good = Answer(document={"lines": 1, "expired": 0})
     scripted.answers["POST", "/v1/lines/a"] = [limit, limit, good]
     began = time.monotonic()
     assert piped(b'{"bucket":"a"}', "import").out == "1 line written\n"
     assert time.monotonic() - began >= 0.04
-    assert [asked.body for asked in scripted.asked] == [b'{"bucket":"a"}'] * 3
+    assert [request.body for request in scripted.asked] == [b'{"bucket":"a"}'] * 3
 
 
-def test_a_refused_line_has_its_number_in_the_file(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
+def test_refused_line_is_reported_with_its_number_in_the_file(
+    scripted: ScriptedNode, piped: Callable[..., Ran]
+) -> None:
     problem = {"code": "WRONGTYPE", "detail": "another type", "outcome": "refused", "line": 2}
     scripted.answers["POST", "/v1/lines/a"] = written
     scripted.answers["POST", "/v1/lines/b"] = [Answer(409, problem)]
-    ran = piped(b'{"bucket":"a"}\n\n{"bucket":"b"}\n{"bucket":"b"}\n', "import")
-    assert (ran.code, ran.err) == (1, "sadik: line 4: another type\n")
+    result = piped(b'{"bucket":"a"}\n\n{"bucket":"b"}\n{"bucket":"b"}\n', "import")
+    assert (result.code, result.err) == (1, "sadik: line 4: another type\n")
 
 
 @pytest.mark.parametrize(
@@ -157,13 +163,13 @@ def test_a_refused_line_has_its_number_in_the_file(scripted: ScriptedNode, piped
         (b"\x28\xb5\x2f\xfd____", "line 1: the file is compressed with zstd: decompress it first"),
     ],
 )
-def test_what_is_no_export_is_refused(
+def test_input_that_is_not_an_export_is_refused(
     scripted: ScriptedNode, piped: Callable[..., Ran], data: bytes, reason: str | None
 ) -> None:
     scripted.answers["POST", "/v1/lines/a"] = written
-    ran = piped(data, "import")
-    assert ran.code == 1
-    assert (reason or "line 2: missing bucket") in ran.err
+    result = piped(data, "import")
+    assert result.code == 1
+    assert (reason or "line 2: missing bucket") in result.err
 
 
 @pytest.fixture
@@ -181,7 +187,7 @@ def test_the_lines_of_a_key_stay_in_one_request(scripted, piped):
     other = b'{"bucket":"a","key":"other","value":"%b"}\n' % (b"x" * 900_000)
     binary = b'{"encoding":"base64","bucket":"YQ==","key":"aw==","set":["/w=="]}\n'
     assert piped(other + collection(30) + binary + other, "import").out == "33 lines written\n"
-    assert [asked.body for asked in scripted.asked] == [other, collection(30) + binary, other]
+    assert [request.body for request in scripted.asked] == [other, collection(30) + binary, other]
 
 
 @pytest.mark.parametrize(("count", "proxy"), [(70, []), (30, [Answer(413, body=b"<html>")])])
@@ -209,16 +215,16 @@ def test_a_truncated_file_does_not_import_a_part_of_its_last_key(scripted, piped
     scripted.answers["POST", "/v1/lines/a"] = written
     scripted.answers["DELETE", "/v1/lines/a"] = [Answer(204)]
     assert piped(damage(collection(count)), "import").code == 1
-    assert all("upload=" in asked.path and "last" not in asked.path for asked in scripted.asked)
-    assert [asked.method for asked in scripted.asked[-1:]] in ([], ["DELETE"])
+    assert all("upload=" in request.path and "last" not in request.path for request in scripted.asked)
+    assert [request.method for request in scripted.asked[-1:]] in ([], ["DELETE"])
 
 
 def test_keys_before_an_invalid_or_overlong_line_are_written(scripted, piped, monkeypatch):
     scripted.answers["POST", "/v1/lines/a"] = written
     monkeypatch.setattr(json_lines, "LINE_BYTES_MAX", 200_000)
     for bad, reason in ((b"hello", "not a valid export line"), (b"x" * 300_000, "the line is longer than")):
-        ran = piped(collection(2) + b"\n" * 5 + bad, "import")
-        assert (ran.code, "line 8: " in ran.err, reason in ran.err) == (1, True, True)
+        result = piped(collection(2) + b"\n" * 5 + bad, "import")
+        assert (result.code, "line 8: " in result.err, reason in result.err) == (1, True, True)
         assert scripted.asked.pop().body == collection(2)
 
 
