@@ -19,7 +19,7 @@ ALLOWED = (
     # A container may lack the permission to mount, and CI may not run as root.
     "only root can change a file's owner",
     "mounting is not permitted",
-    # A registry is out of reach. That says nothing about the change.
+    # A package registry is unreachable, which says nothing about the change.
     "a library cannot be fetched: *",
 )
 

@@ -1,4 +1,4 @@
-"""Simulated clusters keep all promises under each placement, and while the placement changes."""
+"""Simulated clusters keep all guarantees under each placement, and while the placement changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The doctor reports each state in which writes are refused before any has failed, and names a way out."""
+"""The doctor reports each state in which writes are refused, with advice, before any write has failed."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ class Operator:
 
     async def doctor(self, at="n1"):
         await asyncio.sleep(2.5)
-        troubles = (await self.ask("GET", "/v1/overview", at=at)).document["troubles"]
-        return "\n".join(f"{one['level']}: {one['text']}. {one['advice']}" for one in troubles)
+        problems = (await self.ask("GET", "/v1/overview", at=at)).document["troubles"]
+        return "\n".join(
+            f"{problem['level']}: {problem['text']}. {problem['advice']}" for problem in problems
+        )
 
     async def commit(self, action, *names, force=False):
         for name in names:
@@ -59,9 +61,9 @@ class Operator:
         await self.cluster.wait_until(lambda: node.up, "it serves", 20)
 
 
-def operate(story, nodes=1, **options):
+def operate(scenario, nodes=1, **options):
     async def run(cluster):
-        await cluster.loop.spawn(Process("operator", "127.9.0.1"), story(Operator(cluster)))
+        await cluster.loop.spawn(Process("operator", "127.9.0.1"), scenario(Operator(cluster)))
 
     play(Shape(nodes=nodes, secret=SECRET, **options), run, with_http=True, watched=False)
 
@@ -105,7 +107,7 @@ def test_a_refusal_is_reported_before_a_request_has_failed(cause, finding):
     operate(scenario)
 
 
-def test_a_full_quota_of_a_user_is_reported_without_the_name():
+def test_full_user_quota_is_reported_without_the_user_name():
     async def scenario(operator):
         assert await operator.write()
         user = {

@@ -1,4 +1,4 @@
-"""Histories survive as text."""
+"""The text encoding of histories."""
 
 from __future__ import annotations
 
@@ -74,8 +74,8 @@ RECORDS: tuple[Record, ...] = (
 )
 
 
-def test_every_record_survives_as_a_line() -> None:
-    """Simulator and real processes are judged by the same checkers, the latter from a file."""
+def test_every_record_round_trips_as_a_line() -> None:
+    """The same checkers run on simulations and on real processes, whose history they read from a file."""
     history = History()
     for record in RECORDS:
         history.add(record)
@@ -83,7 +83,7 @@ def test_every_record_survives_as_a_line() -> None:
     assert decode_lines(map(encode_line, RECORDS)) == history
 
 
-def test_an_operation_sent_and_never_answered_is_unknown_and_the_last_line_counts() -> None:
+def test_unanswered_operation_is_unknown_and_its_last_line_wins() -> None:
     """A harness writes an operation when it sends it, and again when it is answered."""
     sent = Operation(0, 1, 1, 1, b"k", "write", "n1", 1.0)
     done = Operation(0, 1, 1, 1, b"k", "write", "n1", 1.0, 2.0, "done")
@@ -91,8 +91,8 @@ def test_an_operation_sent_and_never_answered_is_unknown_and_the_last_line_count
     assert decode_lines([encode_line(sent), encode_line(done)]).operations == [done]
 
 
-def test_a_line_cut_short_by_death_is_left_out_and_a_damaged_one_is_an_error() -> None:
-    """A run that dies leaves a history; a file that rotted is not taken for one."""
+def test_truncated_last_line_is_skipped_and_a_damaged_line_is_an_error() -> None:
+    """A run that crashes still leaves a history, but a corrupt file is not accepted as one."""
     line = encode_line(OPERATION)
     assert decode_lines([line, line[:-5]]).operations == [OPERATION]
     for damaged in (b'["Operation",{"number":1}]\n', b'["Nobody",{}]\n', line[:30] + b"\n"):
@@ -100,8 +100,8 @@ def test_a_line_cut_short_by_death_is_left_out_and_a_damaged_one_is_an_error() -
             decode_lines([line, damaged])
 
 
-def test_a_stored_set_is_shown_with_its_dots_and_tombstones() -> None:
-    """What replicas hold is judged by its parts."""
+def test_stored_set_decodes_into_its_dots_and_tombstones() -> None:
+    """The checkers compare replicas by these parts."""
     assert STORED.entries == ((1, 9), (GREATEST, GREATEST))
     assert STORED.values == (
         StoredValue((1, 9), b"", tombstone=True),

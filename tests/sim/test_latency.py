@@ -1,4 +1,4 @@
-"""Distributions of times are what their names say, for models and for the simulated network alike."""
+"""The latency distributions, which both the analytical models and the simulated network use."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def test_a_simulated_link_draws_from_the_same_distribution_in_seconds() -> None:
 
 
 @pytest.mark.parametrize("shares", [(), (0.5,), (0.5, 0.6), (1.5, -0.5)])
-def test_shares_that_are_none_are_refused(shares: tuple[float, ...]) -> None:
+def test_invalid_mixture_shares_are_refused(shares: tuple[float, ...]) -> None:
     with pytest.raises(InvalidRequest, match="add up to 1"):
         Mixture(*((share, Constant(1)) for share in shares))
 
 
 @pytest.mark.parametrize("times", [(), (1, -1), (1, float("nan"))])
-def test_times_that_cannot_be_measured_are_refused(times: tuple[float, ...]) -> None:
+def test_invalid_measured_times_are_refused(times: tuple[float, ...]) -> None:
     with pytest.raises(InvalidRequest, match="measured time"):
         Measured(times)

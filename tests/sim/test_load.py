@@ -1,23 +1,23 @@
-"""What a load has counted."""
+"""How a load's ledger counts stale reads."""
 
 from __future__ import annotations
 
 from sadik.sim.load import Ledger
 
 
-def test_a_write_at_the_same_time_makes_no_read_stale() -> None:
+def test_concurrent_write_does_not_make_a_read_stale() -> None:
     ledger = Ledger()
-    (first, one), (second, two) = ledger.begin(1), ledger.begin(5)
-    assert (one, two[:2], len(two)) == (b"0.", b"1.", 5)
+    (first, first_value), (second, second_value) = ledger.begin(1), ledger.begin(5)
+    assert (first_value, second_value[:2], len(second_value)) == (b"0.", b"1.", 5)
     assert not ledger.is_stale([], ledger.latest_s(b"k"))
     ledger.acknowledge(first, b"k", 1.0, 3.0)
     ledger.acknowledge(second, b"k", 2.0, 4.0)
     latest_s = ledger.latest_s(b"k")
-    assert not ledger.is_stale([one], latest_s)
+    assert not ledger.is_stale([first_value], latest_s)
     assert ledger.is_stale([], latest_s)
     third, _ = ledger.begin(1)
     ledger.acknowledge(third, b"k", 5.0, 6.0)
-    assert ledger.is_stale([one, two], ledger.latest_s(b"k"))
+    assert ledger.is_stale([first_value, second_value], ledger.latest_s(b"k"))
 
 
 def test_a_stale_read_is_behind_by_the_writes_that_were_acknowledged_before_it() -> None:

@@ -1,4 +1,4 @@
-"""Promises that seeds look for, on one small cluster each: a bug fails at once, and by its name."""
+"""Invariants that seeded runs check, each on one small cluster, so that a bug fails a named test at once."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ KEY = b"k"
 
 
 async def fall_behind(cluster: Cluster, name: str) -> None:
-    """A node has an old value, and all others one that was acknowledged since."""
+    """Leave one node with an old value, and all others with a newer, acknowledged one."""
     assert (await cluster.set("n2", KEY, b"old", w=3)).ok
     old = cluster.holds(name, KEY)
     assert (await cluster.set("n2", KEY, b"new!", w=3)).ok
     cluster.put(name, KEY, old)
 
 
-# Updates through a coordinator that is behind.
+# Updates through a stale coordinator.
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ async def fall_behind(cluster: Cluster, name: str) -> None:
         ((b"GETEX", KEY, b"EX", b"1000"), bulk(b"new!"), [b"new!"]),
         ((b"PEXPIRE", KEY, b"1000000"), b":1\r\n", [b"new!"]),
     ],
-    ids=lambda cluster: cluster[0].decode() if isinstance(cluster, tuple) else "",
+    ids=lambda words: words[0].decode() if isinstance(words, tuple) else "",
 )
 def test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value(
     words: tuple[bytes, ...], reply: bytes, left: list[bytes]
@@ -59,8 +59,8 @@ def test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value(
 
 
 @pytest.mark.parametrize("later_ms", [0, 0.5, 1, 1.5, 2, 3, 5])
-def test_a_set_that_comes_while_an_update_reads_is_not_lost(later_ms: float) -> None:
-    """Both have one coordinator, which mints both dots: the later one covers the earlier one's."""
+def test_set_that_arrives_during_the_read_of_an_update_is_not_lost(later_ms: float) -> None:
+    """Both have the same coordinator, which mints both dots, so the later dot covers the earlier one."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -82,7 +82,7 @@ def test_a_set_that_comes_while_an_update_reads_is_not_lost(later_ms: float) -> 
 
 @pytest.mark.parametrize("later_ms", [0, 5, 15, 25])
 def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float) -> None:
-    """The other replicas have what the second one has read, and its own replica does not any more."""
+    """The other replicas still have the value that the second update read, but the local replica does not."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -101,7 +101,7 @@ def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float)
 
 
 def test_a_script_asks_for_a_key_that_it_finds_in_its_second_run() -> None:
-    """One key has the name of another, and the coordinator has missed the last write of both."""
+    """One key holds the name of another, and the coordinator has missed the last write of both."""
     pytest.importorskip("lupa.lua51")
 
     async def scenario() -> None:
@@ -132,8 +132,9 @@ def test_a_del_finds_a_key_that_its_coordinator_has_missed() -> None:
 
 
 def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
-    """A set from another node has taken the place of what rotted here. It knows less: one more write by the
-    same actor would claim to have seen all that this one wrote.
+    """A version set from another node has replaced the corrupt record, and lacks this node's earlier write.
+
+    Another write under the same actor would claim to have seen all of that actor's writes.
     """
 
     async def scenario() -> None:
@@ -141,13 +142,13 @@ def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
             assert (await cluster.set("n1", KEY, b"rotten", w=3)).ok
             cluster.put("n2", KEY, b"")
             cluster.engines["n1"].spoil(cluster.digest(KEY))
-            # Too long for a mend by the third node to come before the next write.
+            # Slow enough that the third node's repair cannot arrive before the next write.
             cluster.delay = lambda: 0.01
-            beside = cluster.submit("n2", [(SET, KEY, b"beside")])
+            concurrent = cluster.submit("n2", [(SET, KEY, b"beside")])
             await asyncio.sleep(0.012)
             assert cluster.values("n1", KEY) == [b"beside"]
             assert (await cluster.set("n1", KEY, b"after")).ok
-            assert (await cluster.answer(beside))[0].ok
+            assert (await cluster.answer(concurrent))[0].ok
             await cluster.settle()
             assert [cluster.values(name, KEY) for name in cluster.names] == [[b"after", b"rotten"]] * 3
 
@@ -155,7 +156,7 @@ def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
 
 
 def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
-    """All primaries are out of reach twice. By the second time it has nothing of what it wrote before."""
+    """All primaries are unreachable twice. The second time, the fallback no longer holds its first write."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -170,21 +171,21 @@ def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
     run(scenario())
 
 
-# Whose answers count.
+# Which responses count towards a quorum.
 
 
 def test_a_read_through_a_node_without_the_key_asks_two_that_have_it() -> None:
-    """Its own copy is empty and no vote: with the answer of a replica that is behind it would make R."""
+    """Its own empty copy must not count. Together with a stale replica's response it would satisfy R."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            *holders, _, why_not_written = cluster.preference(KEY)
+            *holders, _, non_replica = cluster.preference(KEY)
             for behind in holders:
-                assert (await cluster.set(why_not_written, KEY, b"old", w=3)).ok
+                assert (await cluster.set(non_replica, KEY, b"old", w=3)).ok
                 old = cluster.holds(behind, KEY)
-                assert (await cluster.set(why_not_written, KEY, b"new!", w=3)).ok
+                assert (await cluster.set(non_replica, KEY, b"new!", w=3)).ok
                 cluster.put(behind, KEY, old)
-                record = await cluster.read(why_not_written, KEY)
+                record = await cluster.read(non_replica, KEY)
                 assert not isinstance(record, SadikError)
                 assert record.payload == b"new!"
 
@@ -192,9 +193,8 @@ def test_a_read_through_a_node_without_the_key_asks_two_that_have_it() -> None:
 
 
 def test_a_fallback_is_no_primary() -> None:
-    """PW=2 with one primary known to be away, and another that has just gone: the fallback's answer makes W,
-    and not PW.
-    """
+    """One primary is known to be down and another has just been cut off. The fallback satisfies W, but not
+    PW."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -210,7 +210,7 @@ def test_a_fallback_is_no_primary() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_run_is_answered_when_all_its_coordinators_have_answered(seed: int) -> None:
-    """A client's pipeline goes to several nodes, which take their time."""
+    """A client's pipeline is split among several nodes, which respond after random delays."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
@@ -230,21 +230,21 @@ def test_a_run_is_answered_when_all_its_coordinators_have_answered(seed: int) ->
     run(scenario())
 
 
-# Hints that are gone.
+# Hinted handoff.
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> None:
-    """Before any comparison of replicas: there is none here that could mend what a hint left out."""
+def test_node_has_all_missed_writes_once_its_hints_are_delivered(count: int) -> None:
+    """Anti-entropy is off, so it cannot repair what a hint left out."""
 
     async def scenario() -> None:
         async with Cluster(count, exchange_interval_ms=0) as cluster:
             keys = [b"key-%d" % number for number in range(40)]
-            away, *others = cluster.names
+            isolated, *others = cluster.names
             clients = [cluster.connect(name) for name in others]
             for key in keys:
                 assert (await cluster.set(others[0], key, b"before", w=3)).ok
-            await cluster.isolate(away)
+            await cluster.isolate(isolated)
             for turn in range(3):
                 for number, key in enumerate(keys):
                     client = clients[(number + turn) % len(clients)]
@@ -257,7 +257,7 @@ def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> No
                     ]
                     client.send(command(*words[(number + turn) % len(words)]))
                 if turn == 1:
-                    # More is written while the first hints are on their way.
+                    # More is written while the first hints are in flight.
                     cluster.network.heal()
             for client in clients:
                 replies = await client.wait(3 * len(keys) // len(clients))
@@ -274,7 +274,7 @@ def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> No
 
 
 def test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too() -> None:
-    """The owner is cut off from one of two nodes that write, and not from the one that stands in for it."""
+    """The hint's target is cut off from the writing node, but not from its fallback."""
 
     async def scenario() -> None:
         async with Cluster(4, exchange_interval_ms=0) as cluster:
@@ -283,7 +283,7 @@ def test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too() -> None:
                 key for key in cluster.keys_of([], 60) if {owner, writer} <= set(cluster.preference(key)[:3])
             ]
             await cluster.isolate(writer, owner)
-            # Hints are looked for four times a second: so a delivery takes a good part of that.
+            # Hints are scanned four times per second, so a delivery takes a good part of that interval.
             cluster.delay = lambda: 0.02
             client = cluster.connect(writer)
             for turn in range(4):
@@ -301,14 +301,14 @@ def test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too() -> None:
 
 
 def expiries(cluster: Cluster, key: bytes) -> set[int]:
-    """When the values of a key expire, by any node that has it; -1 for never."""
+    """Return the expiry times of a key's values on all nodes that hold it. -1 means never."""
     sets = [cluster.holds(name, key) for name in cluster.names]
     return {value.expires_at_ms for held in sets if held for value in versions.decode(held)[1]}
 
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_plain_set_after_one_with_an_expiry_stays(count: int) -> None:
-    """Batches follow each other in the same arrays, whose places must not keep what was there before."""
+    """Consecutive batches reuse the same arrays, whose entries must not keep old values."""
 
     async def scenario() -> None:
         async with Cluster(count) as cluster:
@@ -316,22 +316,24 @@ def test_a_plain_set_after_one_with_an_expiry_stays(count: int) -> None:
             keys = [b"key-%d" % number for number in range(30)]
             for turn in range(6):
                 # All, none, and every third one.
-                mortal = [turn % 3 == 0 or (turn % 3 == 2 and number % 3 == 0) for number in range(len(keys))]
+                has_ttl = [
+                    turn % 3 == 0 or (turn % 3 == 2 and number % 3 == 0) for number in range(len(keys))
+                ]
                 for number, key in enumerate(keys):
-                    words = [b"PX", b"100000"] if mortal[number] else []
+                    words = [b"PX", b"100000"] if has_ttl[number] else []
                     clients[number % count].send(command(b"SET", key, b"%d" % turn, *words))
                 for number, client in enumerate(clients):
                     asked = (turn + 1) * len(range(number, len(keys), count))
                     assert set(await client.wait(asked)) == {OK}
                 await cluster.wait_until(cluster.equal)
                 for number, key in enumerate(keys):
-                    assert (expiries(cluster, key) == {-1}) is not mortal[number]
+                    assert (expiries(cluster, key) == {-1}) is not has_ttl[number]
 
     run(scenario())
 
 
-def test_a_value_beside_those_of_a_mortal_bucket_stays() -> None:
-    """The bucket's time to live is its own, in the same batch and in the next one."""
+def test_ttl_of_a_bucket_does_not_leak_into_other_buckets() -> None:
+    """Neither within the same batch nor in the next one."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -355,7 +357,7 @@ def test_a_value_beside_those_of_a_mortal_bucket_stays() -> None:
 
 @pytest.mark.parametrize("newest_expires", [True, False])
 def test_collection_changes_nothing_of_what_is_shown(newest_expires: bool) -> None:
-    """An expired value hides its older living siblings from GET. Once it was taken out these would rise."""
+    """An expired value hides its older live siblings from GET. Collecting it would resurrect them."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -378,8 +380,8 @@ def test_collection_changes_nothing_of_what_is_shown(newest_expires: bool) -> No
 # Deletes.
 
 
-def test_a_delete_is_remembered_as_long_as_a_replica_has_the_old_value() -> None:
-    """Past the horizon, with all nodes up and no hint waiting: who missed it was compared with nobody yet."""
+def test_tombstone_is_kept_while_a_replica_has_the_old_value() -> None:
+    """It is past the horizon, all nodes are up and no hint waits, but anti-entropy has not run yet."""
 
     async def scenario() -> None:
         async with Cluster(3, exchange_interval_ms=0) as cluster:
@@ -401,9 +403,7 @@ def test_a_delete_is_remembered_as_long_as_a_replica_has_the_old_value() -> None
 
 
 def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
-    """It comes back after eleven days, when all hints are too old, and is compared with others within an
-    hour.
-    """
+    """That replica returns after eleven days, when all hints have expired. Anti-entropy runs hourly."""
 
     async def scenario() -> None:
         async with Cluster(3, exchange_interval_ms=3_600_000) as cluster:
@@ -425,7 +425,7 @@ def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
 @pytest.mark.parametrize("ahead_ms", [-400, 0, 400])
 @pytest.mark.parametrize("writer_ms", [-50, 0, 50])
 def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, writer_ms: int) -> None:
-    """Within the same millisecond, whosever clock is ahead."""
+    """Even within the same millisecond, whichever clock is ahead."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -450,7 +450,7 @@ def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, wri
 
 @pytest.mark.parametrize("seed", range(6))
 def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: int) -> None:
-    """Quorums, more copies, the last writer wins: nodes hear of each change at different times."""
+    """The quorums, N and last-write-wins change, and nodes learn of each change at different times."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
@@ -480,7 +480,7 @@ def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: i
                 acknowledged[key] = value
                 await asyncio.sleep(0.001)
             for outcome in await asyncio.gather(*changes, return_exceptions=True):
-                # Another N has to wait until the data of the last one has moved.
+                # A change of N must wait until the rebalancing of the previous one has finished.
                 assert outcome is None or "wait until" in str(outcome) or "rebalancing" in str(outcome)
             await cluster.wait_until(cluster.is_settled, within_s=60)
             (n,) = {buckets_of(cluster, name).n for name in cluster.names}
@@ -500,12 +500,12 @@ def buckets_of(cluster: Cluster, name: str) -> BucketProperties:
 
 
 def test_a_bucket_asks_for_the_quorums_that_it_was_given_last() -> None:
-    """W nodes acknowledge from the change on, in batches that follow each other, too."""
+    """W nodes acknowledge as soon as the change is made, even in consecutive batches."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
-            # So whoever is not waited for does not have it yet.
+            # With this delay, a replica that the write does not wait for does not have it yet.
             cluster.delay = lambda: 0.01
             for turn, w in enumerate((1, 3, 1, 2, 3)):
                 await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(w=w))
@@ -516,8 +516,8 @@ def test_a_bucket_asks_for_the_quorums_that_it_was_given_last() -> None:
     run(scenario())
 
 
-def test_new_copies_count_from_the_next_write_on() -> None:
-    """N was raised: five nodes are asked, and three acknowledge."""
+def test_raised_n_applies_to_the_next_write() -> None:
+    """The write goes to five nodes, and three must acknowledge it."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:

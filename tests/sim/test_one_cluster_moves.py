@@ -1,4 +1,4 @@
-"""What must hold while the layout of one small cluster changes: a bug fails at once, and by its name."""
+"""Invariants during layout changes, each on one small cluster, so that a bug fails a named test at once."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEY = b"k"
 
 
 async def replace(cluster: Cluster, by: str, *pairs: tuple[str, str]) -> None:
-    """Each first node gives its place to the second one, all of them at once."""
+    """Replace the first node of each pair with the second, all in one commit."""
     operator = cluster.node(by).administration
     for node, other in pairs:
         plan = await operator.stage({"action": "replace", "node": node, "with": other})
@@ -25,7 +25,7 @@ async def replace(cluster: Cluster, by: str, *pairs: tuple[str, str]) -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(16))
 def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed: int) -> None:
-    """Whoever is asked, and whenever it has heard of a step."""
+    """Whichever node is asked, and whenever that node learns of each rebalancing step."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
@@ -59,9 +59,7 @@ def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed:
 
 
 async def read_all(cluster: Cluster, keys: list[bytes]) -> list[set[bytes | None]]:
-    """What each node of the new layout shows, from the moment when it is asked for these keys until data has
-    moved.
-    """
+    """Return the values that each new replica reads, from the switch of reads until rebalancing ends."""
     await cluster.wait_until(lambda: cluster.node("n3").members.state.layout.step > COPYING, within_s=60)
     found: list[set[bytes | None]] = [set(), set(), set()]
     while not cluster.is_settled():
@@ -72,7 +70,7 @@ async def read_all(cluster: Cluster, keys: list[bytes]) -> list[set[bytes | None
 
 
 def test_new_replicas_have_what_one_old_one_had_missed() -> None:
-    """They fetch their keys from it, among others: two of three replicas would know nothing of these."""
+    """If they copied only from that replica, two of three replicas would lack these keys."""
 
     async def scenario() -> None:
         async with Cluster(5, spares=2) as cluster:
@@ -88,7 +86,7 @@ def test_new_replicas_have_what_one_old_one_had_missed() -> None:
 
 
 def test_what_was_written_while_a_page_was_under_way_stays() -> None:
-    """The new replica hears of the write, and of the older value after that."""
+    """The new replica receives the write first, and the older value afterwards."""
 
     async def scenario() -> None:
         async with Cluster(5, spares=2) as cluster:
@@ -110,7 +108,7 @@ def test_what_was_written_while_a_page_was_under_way_stays() -> None:
 
 
 def test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back() -> None:
-    """It was replaced meanwhile. What it gives back others must have first."""
+    """It was replaced while it was down. The new replicas must have its data before it drops them."""
 
     async def scenario() -> None:
         async with Cluster(4, spares=1, engine="log") as cluster:
@@ -130,7 +128,7 @@ def test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back() -> Non
 
 
 def test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over() -> None:
-    """What it wrote before is on a node that is down: a later write must not claim to have seen it."""
+    """Its earlier write is only on a node that is down, so a later write must not claim to have seen it."""
 
     async def scenario() -> None:
         async with Cluster(4, spares=1, engine="log") as cluster:
@@ -154,7 +152,7 @@ def test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over() 
 
 
 def test_a_delete_is_remembered_until_the_last_old_replica_has_given_back() -> None:
-    """It is cut off for eleven days, while another node takes its place. Deletes are remembered for ten."""
+    """That replica is cut off for eleven days while another node replaces it. Tombstones are kept for ten."""
 
     async def scenario() -> None:
         async with Cluster(4, spares=1) as cluster:
@@ -174,8 +172,9 @@ def test_a_delete_is_remembered_until_the_last_old_replica_has_given_back() -> N
 
 
 def test_a_layout_waits_for_requests_that_began_before_it() -> None:
-    """A write of n3 has reached n1, and waits for n2, from which nothing comes. Until it is over n3 does not
-    say that it acts by the new layout, and no data is copied.
+    """A write of n3 has reached n1, and waits for n2, which is cut off.
+
+    Until the write ends, n3 does not report that it uses the new layout, and no data is copied.
     """
 
     async def scenario() -> None:
@@ -200,7 +199,7 @@ def test_a_layout_waits_for_requests_that_began_before_it() -> None:
 
 @pytest.mark.parametrize("step", [COPYING, SWITCHED])
 def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
-    """As if a request that began by the step before went on and on."""
+    """Simulates a request that began under the previous step and never ends."""
 
     async def scenario() -> None:
         async with Cluster(4, spares=1) as cluster:
@@ -218,7 +217,7 @@ def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
 
 
 def test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys() -> None:
-    """It is dead, and keeps nobody from being done with them."""
+    """The replaced node is dead, and must not keep the hints from draining."""
 
     async def scenario() -> None:
         async with Cluster(4, spares=1) as cluster:

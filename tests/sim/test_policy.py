@@ -1,4 +1,4 @@
-"""Each decision of a policy changes the run, and the plain policy changes nothing."""
+"""Each decision of a policy changes the run, and the base policy changes nothing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sadik.sim.policy import Policy
 from sadik.sim.testbed import Testbed, measure, steady
 
 
-class Other(Policy):
+class CustomPolicy(Policy):
     def choose(self, replicas: Sequence[str]) -> str:
         return "n2"
 
@@ -31,13 +31,13 @@ class Other(Policy):
         return False
 
 
-def test_the_plain_policy_is_sadiks_and_another_one_gathers_nothing() -> None:
+def test_base_policy_is_the_default_and_a_custom_one_can_disable_gathering() -> None:
     async def scenario(bed: Testbed) -> list[float]:
         return (await bed.load(Mixed(reads=1), per_s=300, seconds=0.5, clients=60)).reads.times_ms
 
     none, plain, other = (
         measure(scenario, steady(nodes=3), link=Constant(5), policy=policy)
-        for policy in (None, Policy(), Other())
+        for policy in (None, Policy(), CustomPolicy())
     )
     assert none == plain
     assert sorted(other)[len(other) // 2] == pytest.approx(20, abs=0.1)
@@ -48,9 +48,9 @@ def test_a_client_asks_the_replica_that_its_policy_chooses() -> None:
     async def scenario(bed: Testbed) -> Load:
         return await bed.load(Mixed(), per_s=50, seconds=1, clients=2, through="layout")
 
-    assert list(measure(scenario, steady(nodes=3), policy=Other()).reads.by_node()) == ["n2"]
+    assert list(measure(scenario, steady(nodes=3), policy=CustomPolicy()).reads.by_node()) == ["n2"]
     with pytest.raises(InvalidRequest, match="the policy chose 'n2', which is not one of"):
-        measure(scenario, steady(nodes=5), policy=Other())
+        measure(scenario, steady(nodes=5), policy=CustomPolicy())
 
 
 def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clients_choice() -> None:
@@ -75,7 +75,7 @@ def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clie
     assert len(none) > len(delegating) == 1
 
 
-@pytest.mark.parametrize(("policy", "behind"), [(Policy(), 0), (Other(), 1)])
+@pytest.mark.parametrize(("policy", "behind"), [(Policy(), 0), (CustomPolicy(), 1)])
 def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None:
     async def scenario(bed: Testbed) -> int:
         client = bed.client(node=0)
@@ -94,7 +94,7 @@ def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None
 
 
 @pytest.mark.parametrize(
-    ("policy", "siblings", "writes"), [(Policy(), {3: 3}, 3), (Other(), {3: 1, 1: 2}, 4)]
+    ("policy", "siblings", "writes"), [(Policy(), {3: 3}, 3), (CustomPolicy(), {3: 1, 1: 2}, 4)]
 )
 def test_a_reader_resolves_siblings_if_the_policy_says_so(
     policy: Policy, siblings: dict[int, int], writes: int
@@ -113,15 +113,17 @@ def test_a_reader_resolves_siblings_if_the_policy_says_so(
 
 def test_reads_are_hedged_if_the_policy_says_so() -> None:
     async def scenario(bed: Testbed) -> float:
-        async def stand_still() -> None:
+        async def pause_briefly() -> None:
             await bed.sleep(1)
             bed.nodes[0].pause()
             await bed.sleep(0.5)
             bed.nodes[0].resume()
 
-        bed.meanwhile(stand_still())
+        bed.meanwhile(pause_briefly())
         await bed.load(Mixed(reads=1), per_s=500, seconds=1.5, clients=40)
         return sum(node.node.instruments.hedged.value for node in bed.nodes)
 
-    plain, other = (measure(scenario, steady(nodes=5), policy=policy) for policy in (Policy(), Other()))
+    plain, other = (
+        measure(scenario, steady(nodes=5), policy=policy) for policy in (Policy(), CustomPolicy())
+    )
     assert plain > 0 == other

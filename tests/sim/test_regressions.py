@@ -1,12 +1,12 @@
-"""Every seed that ever failed, with its story: ``regressions/NAME.toml``.
+"""Every seed that ever failed, with its description: ``regressions/NAME.toml``.
 
-Keys: ``seed`` and ``profile``, with ``nodes``, ``operations`` and ``faults`` where they were not as usual;
-``broke``, the invariants; ``fixed``, "area: title" of the commit that mended it; ``story``. A seed draws
-other things once profiles or workloads change, so its plan is kept beside it, shrunk where that was done:
-``plan`` names the file (``sadik sim shrink SEED --output FILE``).
+Keys: ``seed`` and ``profile``, with ``nodes``, ``operations`` and ``faults`` if they are not the defaults;
+``broke``, the violated invariants; ``fixed``, "area: title" of the commit that fixed it; ``story``, what
+happened. A seed generates a different plan once profiles or workloads change, so its plan is stored too,
+possibly shrunk: ``plan`` names the file (``sadik sim shrink SEED --output FILE``).
 
-What a plan does not fix are delays, and these are others after any change of the code. So ``make test-all``
-runs each plan once more with other delays. The same clients and the same faults then meet in other ways.
+A plan does not determine the delays, which differ after any change of the code. So ``make test-all`` runs
+each plan once more with other delays, which interleave the same clients and faults differently.
 """
 
 from __future__ import annotations
@@ -32,41 +32,39 @@ KNOWN = NEEDED | {"plan", "nodes", "operations", "faults"}
 
 def plan_of(path: Path) -> Plan:
     """The plan that failed."""
-    told = tomllib.loads(path.read_text())
-    if "plan" in told:
-        return decode_plan((DIRECTORY / told["plan"]).read_bytes())
+    entry = tomllib.loads(path.read_text())
+    if "plan" in entry:
+        return decode_plan((DIRECTORY / entry["plan"]).read_bytes())
     return draw_plan(
-        told["seed"],
-        told["profile"],
-        nodes=told.get("nodes"),
-        operations=told.get("operations", 100),
-        faults=told.get("faults", True),
+        entry["seed"],
+        entry["profile"],
+        nodes=entry.get("nodes"),
+        operations=entry.get("operations", 100),
+        faults=entry.get("faults", True),
     )
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("number", RUNS)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_what_failed_once_is_clean(path, number):
-    """A bug that came once comes again."""
+def test_seed_that_once_failed_is_clean(path, number):
     plan = plan_of(path)
     result = run_plan(replace(plan, seed=plan.seed + number))
     assert result.clean, result.violations
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_every_seed_tells_its_story(path):
-    """A number alone says nothing to whom it fails for the second time."""
-    told = tomllib.loads(path.read_text())
-    assert NEEDED <= told.keys() <= KNOWN
-    assert told["profile"] in PROFILES
-    # X is whatever is no checker's: an exception, a node that ended by itself.
-    assert set(told["broke"].split()) <= {*CHECKERS, "X", "hash"}
-    assert len(told["story"].split()) > 20
-    assert ": " in told["fixed"]
+def test_every_seed_has_a_description(path):
+    """A number alone does not help whoever sees the seed fail again."""
+    entry = tomllib.loads(path.read_text())
+    assert NEEDED <= entry.keys() <= KNOWN
+    assert entry["profile"] in PROFILES
+    # X is any failure that no checker reports: an exception, or a node that exited on its own.
+    assert set(entry["broke"].split()) <= {*CHECKERS, "X", "hash"}
+    assert len(entry["story"].split()) > 20
+    assert ": " in entry["fixed"]
 
 
-def test_no_plan_is_left_over():
-    """Each belongs to a story."""
+def test_every_plan_file_belongs_to_a_regression():
     named = {tomllib.loads(path.read_text()).get("plan") for path in FILES} - {None}
     assert named == {path.name for path in DIRECTORY.glob("*.json")}

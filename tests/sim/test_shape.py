@@ -8,11 +8,11 @@ from sadik.config import ClusterConfig, LimitsConfig, StorageConfig
 from sadik.sim.shape import Shape, shipped
 
 
-def test_a_shipped_shape_has_the_intervals_of_a_node_that_nobody_has_configured() -> None:
-    """What is measured on it is what users get."""
+def test_shipped_shape_has_the_default_intervals_of_a_real_node() -> None:
+    """So measurements on it apply to what users run."""
     config = shipped().config(0)
     for part, default in ((config.peers, ClusterConfig()), (config.storage, StorageConfig())):
-        for name in (one.name for one in fields(default) if one.name.endswith("interval_ms")):
+        for name in (field.name for field in fields(default) if field.name.endswith("interval_ms")):
             assert getattr(part, name) == getattr(default, name), name
     assert config.limits.request_timeout_ms == LimitsConfig().request_timeout_ms
 

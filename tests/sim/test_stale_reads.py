@@ -1,4 +1,4 @@
-"""What nodes learn from late answers, against what clients were told."""
+"""The stale reads that nodes infer from late replica responses, compared with those that clients observe."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def loaded(sync: int, **quorum: int) -> tuple[Load, list[CoordinatorInstruments]
     return measure(scenario, shape, link=Constant(10), client_link=Constant(0.1), sync=Constant(sync))
 
 
-def test_nodes_know_about_how_many_reads_were_stale() -> None:
-    """Clients cannot know of writes whose acknowledgement is on its way, nor nodes of those on the way."""
+def test_nodes_estimate_the_number_of_stale_reads() -> None:
+    """The counts differ: clients cannot know of acknowledgements in flight, nor nodes of writes in flight."""
     load, nodes = loaded(0, r=1, w=1)
-    told = sum(node.stale_reads.value for node in nodes)
+    reported = sum(node.stale_reads.value for node in nodes)
     assert load.reads.stale > 30
-    assert told == pytest.approx(load.reads.stale, rel=0.3)
+    assert reported == pytest.approx(load.reads.stale, rel=0.3)
 
 
 def test_a_later_write_of_a_hot_key_hides_no_stale_read() -> None:
@@ -43,20 +43,20 @@ def test_a_later_write_of_a_hot_key_hides_no_stale_read() -> None:
         return load.reads.stale, sum(node.node.instruments.stale_reads.value for node in bed.nodes)
 
     shape = steady(nodes=3, sync="interval")
-    seen, told = measure(scenario, shape, link=Constant(40), client_link=Constant(0.05))
+    seen, reported = measure(scenario, shape, link=Constant(40), client_link=Constant(0.05))
     assert seen > 100
-    assert told == pytest.approx(seen, rel=0.1)
+    assert reported == pytest.approx(seen, rel=0.1)
 
 
-def test_quorums_that_meet_have_no_stale_reads() -> None:
-    """Late answers bring nothing but writes that were under way."""
+def test_overlapping_quorums_have_no_stale_reads() -> None:
+    """Late responses bring only writes that were in flight."""
     load, nodes = loaded(0, r=2, w=2)
     assert load.reads.stale == 0
     assert sum(node.stale_reads.value for node in nodes) < load.reads.count / 50
 
 
 def test_each_replica_is_timed_even_after_the_quorum() -> None:
-    """There and back 20 ms, 3 ms on a disk, and at times behind another sync."""
+    """The round trip takes 20 ms and a sync 3 ms, and sometimes a write queues behind another sync."""
     load, nodes = loaded(3, r=1, w=1)
     for operation, count, seconds in (
         ("read", 2 * load.reads.count, 0.02),
@@ -64,5 +64,5 @@ def test_each_replica_is_timed_even_after_the_quorum() -> None:
         ("disk", load.writes.count, 0.003),
     ):
         timed = [node.replicas.labels(operation) for node in nodes]
-        assert sum(sum(one.counts) for one in timed) == pytest.approx(count, rel=0.05)
-        assert sum(one.sum for one in timed) / count == pytest.approx(seconds, rel=0.3)
+        assert sum(sum(histogram.counts) for histogram in timed) == pytest.approx(count, rel=0.05)
+        assert sum(histogram.sum for histogram in timed) / count == pytest.approx(seconds, rel=0.3)

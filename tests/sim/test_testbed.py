@@ -1,4 +1,4 @@
-"""Clusters to measure: virtual time is what links and syncs take, and clients are timed rightly."""
+"""The measurement testbed: links and syncs take virtual time, and clients are timed correctly."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from sadik.sim.load import Chances, Client, Mixed
 from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, Through, measure, recording, steady
 
-FAR = [[Constant(0.5), Constant(40)], [Constant(40), Constant(0.5)]]
+TWO_SITES = [[Constant(0.5), Constant(40)], [Constant(40), Constant(0.5)]]
 
 
 def test_a_request_takes_the_hops_and_syncs_that_it_waits_for() -> None:
-    """To the node and back 2 ms, to the others and back 2 ms, and 5 ms for the sync of a write."""
+    """The client's round trip takes 2 ms, the replicas' round trip 2 ms, and the sync of a write 5 ms."""
 
     async def scenario(bed: Testbed) -> Load:
         return await bed.load(Mixed(), per_s=5, seconds=40)
@@ -28,14 +28,14 @@ def test_a_request_takes_the_hops_and_syncs_that_it_waits_for() -> None:
     assert load.reads.failed == load.writes.failed == load.reads.stale == 0
 
 
-def test_one_seed_gives_one_result() -> None:
+def test_same_seed_gives_the_same_result() -> None:
     async def scenario(bed: Testbed) -> list[float]:
         return (await bed.load(Mixed(), per_s=200, seconds=1)).reads.times_ms
 
-    one, again, other = (
+    first, again, other = (
         measure(scenario, steady(nodes=3), link=Exponential(1), seed=seed) for seed in (1, 1, 2)
     )
-    assert one == again != other
+    assert first == again != other
 
 
 def test_reads_of_one_replica_may_be_stale_and_those_of_a_majority_are_not() -> None:
@@ -55,7 +55,7 @@ def test_a_site_that_is_cut_off_serves_what_its_quorum_allows() -> None:
         await bed.set_properties(b"near", r=1, w=1)
         before = bed.traffic_bytes()
         bed.cut([1])
-        near, far = await bed.together(
+        weak, majority = await bed.together(
             bed.load(Mixed(), per_s=20, seconds=10, bucket=b"near", site=1),
             bed.load(Mixed(), per_s=20, seconds=10, site=1),
         )
@@ -64,19 +64,19 @@ def test_a_site_that_is_cut_off_serves_what_its_quorum_allows() -> None:
         again = await bed.load(Mixed(), per_s=20, seconds=10, site=1)
         gained = bed.traffic_bytes() - before
         assert gained[0, 1] > 1000 < gained[1, 0]
-        return near.writes.failed_share, far.writes.failed_share, again.writes.failed_share
+        return weak.writes.failed_share, majority.writes.failed_share, again.writes.failed_share
 
-    near, far, again = measure(scenario, steady(nodes=3, zones=2, sync="never"), link=FAR)
-    assert (near, again) == (0, 0)
-    assert far == 1
+    weak, majority, again = measure(scenario, steady(nodes=3, zones=2, sync="never"), link=TWO_SITES)
+    assert (weak, again) == (0, 0)
+    assert majority == 1
 
 
-def test_a_matrix_of_links_has_a_place_for_each_pair_of_sites() -> None:
+def test_link_matrix_needs_an_entry_for_each_pair_of_sites() -> None:
     async def scenario(bed: Testbed) -> None:
         raise AssertionError
 
     with pytest.raises(InvalidRequest, match="3 rows of 3 latencies"):
-        measure(scenario, steady(nodes=3, zones=3), link=FAR)
+        measure(scenario, steady(nodes=3, zones=3), link=TWO_SITES)
 
 
 def test_a_slow_node_shows_by_node_and_over_time() -> None:
@@ -113,7 +113,7 @@ def test_a_one_way_cut_stops_one_direction() -> None:
     assert measure(scenario, steady(nodes=3), link=Constant(1)) == [True, False]
 
 
-def test_an_error_of_a_fault_ends_the_load() -> None:
+def test_error_in_a_background_fault_ends_the_load() -> None:
     async def scenario(bed: Testbed) -> None:
         async def fault() -> None:
             bed.slow(bed.nodes[7])
@@ -134,7 +134,7 @@ def three_sites(far_ms: float) -> list[list[Constant]]:
 def test_a_request_does_not_wait_for_an_earlier_one_of_its_client(
     far_ms: float, clients: int, through: Through
 ) -> None:
-    """Reads need one copy, which is at home. Writes need all three sites."""
+    """Reads need one replica, which is in the client's site. Writes need all three sites."""
 
     async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(r=1, w=3)
@@ -148,7 +148,7 @@ def test_a_request_does_not_wait_for_an_earlier_one_of_its_client(
     assert load.writes.quantile_ms(0.95) == pytest.approx(far_ms + home_ms, abs=0.1)
 
 
-def test_a_client_that_knows_the_layout_does_not_wait_for_connections_to_far_nodes() -> None:
+def test_layout_aware_client_does_not_wait_for_connections_to_remote_nodes() -> None:
     async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(r=1, w=3)
         return await bed.load(Mixed(), per_s=50, seconds=4, clients=5, site=0, through="layout")
@@ -165,8 +165,8 @@ def test_nodes_have_the_defaults_of_real_ones() -> None:
     assert replace(config.resp, listen=real.resp.listen) == real.resp
 
 
-def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due() -> None:
-    """Most of them need a new connection, and the node does not greet it during the pause."""
+def test_requests_to_a_paused_node_are_timed_from_when_they_were_due() -> None:
+    """Most of them need a new connection, whose handshake the node does not answer during the pause."""
 
     async def scenario(bed: Testbed) -> Load:
         async def stop() -> None:
@@ -181,7 +181,9 @@ def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due(
     reads = measure(scenario, steady(nodes=1), link=Constant(0.25)).reads
     held = [sample for sample in reads.samples if sample.due_s > 0.5]
     assert len(held) > 60
-    assert [one.time_ms for one in held] == pytest.approx([1000 * (1.5 - one.due_s) for one in held], abs=5)
+    assert [sample.time_ms for sample in held] == pytest.approx(
+        [1000 * (1.5 - sample.due_s) for sample in held], abs=5
+    )
 
 
 def test_the_latency_of_answers_changes_neither_the_requests_nor_their_times() -> None:
@@ -202,7 +204,7 @@ def test_the_latency_of_answers_changes_neither_the_requests_nor_their_times() -
     assert asked(0.1) == asked(50)
 
 
-def test_requests_at_the_same_time_are_those_of_different_clients_in_a_history() -> None:
+def test_concurrent_requests_are_recorded_as_different_clients() -> None:
     async def scenario(bed: Testbed) -> None:
         await bed.load(Mixed(), per_s=200, seconds=1, clients=1)
         await bed.client().get(b"key")

@@ -1,4 +1,4 @@
-"""The workloads of YCSB have their mixes, and rates have their shapes."""
+"""The operation mixes of the YCSB workloads, and the shapes of request rates."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Counting:
         return True
 
 
-def asked(letter):
+def run_workload(letter):
     client, act, rng = Counting(), ycsb(letter, keys=100), random.Random(1)
 
     async def work():
@@ -41,12 +41,12 @@ def asked(letter):
     [("A", 0.5, 0.5), ("b", 0.95, 0.05), ("c", 1, 0), ("d", 0.95, 0.05), ("f", 1, 0.5)],
 )
 def test_each_workload_has_its_mix(letter, reads, writes):
-    client = asked(letter)
+    client = run_workload(letter)
     assert [len(client.reads) / 4000, len(client.writes) / 4000] == pytest.approx([reads, writes], abs=0.025)
 
 
 def test_d_inserts_new_keys_and_reads_the_latest():
-    client = asked("d")
+    client = run_workload("d")
     assert client.writes == list(range(100, 100 + len(client.writes)))
     assert sorted(client.reads[-100:])[50] > client.writes[-1] - 20
 

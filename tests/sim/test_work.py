@@ -1,4 +1,4 @@
-"""Work that takes time: a node is a queue with one server, and can be overloaded."""
+"""Simulated CPU costs: a node is a single-server queue, and can be overloaded."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from sadik.study.experiment import Experiment, Setting
 STORM = Path(__file__).resolve().parents[2] / "docs/studies/retry-storm.py"
 
 
-def run(story, costs: Costs | None, nodes: int = 1):
-    return measure(story, steady(nodes=nodes, sync="interval"), link=Constant(0), costs=costs)
+def run(scenario, costs: Costs | None, nodes: int = 1):
+    return measure(scenario, steady(nodes=nodes, sync="interval"), link=Constant(0), costs=costs)
 
 
 async def lone_write_ms(bed: Testbed) -> float:
@@ -52,7 +52,7 @@ def test_a_lone_request_takes_the_sum_of_its_costs(costs: Costs | None, nodes: i
 
 
 @pytest.mark.parametrize(("costs", "per_s"), [(Costs(operation_us=2000), 500), (Costs(batch_us=2000), 2500)])
-def test_a_full_node_does_what_its_processor_allows(costs: Costs, per_s: float) -> None:
+def test_throughput_of_a_saturated_node_is_bound_by_its_cpu(costs: Costs, per_s: float) -> None:
     """Ten clients form two batches that take turns."""
 
     async def scenario(bed: Testbed) -> float:
@@ -60,15 +60,15 @@ def test_a_full_node_does_what_its_processor_allows(costs: Costs, per_s: float) 
             for _ in range(100):
                 await client.get(b"key")
 
-        began_s, told = bed.now_s, Load()
-        await bed.together(*(read_on(bed.client(told)) for _ in range(10)))
+        began_s, load = bed.now_s, Load()
+        await bed.together(*(read_on(bed.client(load)) for _ in range(10)))
         assert bed.processors["n1"].busy_s == pytest.approx(bed.now_s - began_s, rel=0.05)
-        return told.reads.count / (bed.now_s - began_s)
+        return load.reads.count / (bed.now_s - began_s)
 
     assert 0.75 * per_s < run(scenario, costs) <= per_s
 
 
-def test_a_slow_processor_is_a_fault_that_ends() -> None:
+def test_cpu_slowdown_can_be_injected_and_cleared() -> None:
     async def scenario(bed: Testbed) -> list[float]:
         bed.slow(bed.nodes[0], work=5)
         slow_ms = await lone_write_ms(bed)
@@ -80,7 +80,7 @@ def test_a_slow_processor_is_a_fault_that_ends() -> None:
         run(scenario, None)
 
 
-def test_the_end_of_work_ends_no_pause_and_a_restart_forgets_the_work() -> None:
+def test_finished_cpu_work_does_not_end_a_pause_and_a_restart_drops_pending_work() -> None:
     async def scenario(bed: Testbed) -> float:
         node, client = bed.nodes[0], bed.client()
         await client.open()
@@ -105,7 +105,7 @@ def test_the_end_of_work_ends_no_pause_and_a_restart_forgets_the_work() -> None:
 def test_the_replicas_of_a_hot_key_are_busier_than_other_nodes() -> None:
     async def scenario(bed: Testbed) -> tuple[list[str], list[str]]:
         await bed.load(Mixed(reads=0, keys=1), per_s=200, seconds=1, clients=10)
-        busy = [name for name, one in bed.processors.items() if one.busy_s > 0.1]
+        busy = [name for name, cpu in bed.processors.items() if cpu.busy_s > 0.1]
         return busy, sorted(bed.cluster.preference(b"key 0")[:3])
 
     busy, replicas = run(scenario, Costs(operation_us=1000, replica_us=1000), 5)
@@ -123,7 +123,7 @@ def test_an_experiment_varies_the_speed_of_the_processors() -> None:
         Costs(byte_us=float("nan"))
 
 
-def test_repeated_requests_keep_a_node_overloaded_after_its_stop() -> None:
+def test_retries_keep_a_node_overloaded_after_its_pause() -> None:
     table = find_study(str(STORM)).run(Options(effort=0.1, repetitions=1))
     assert min(table.select(time_s=0).column("answered")) > 0.95
     stuck, without_retries, at_low_load = table.select(time_s=24).column("answered")

@@ -1,6 +1,6 @@
-"""Whole nodes with the shipped settings in virtual time, whose links all have one round trip.
+"""Complete nodes with the default settings in virtual time, whose links all have the same round-trip time.
 
-Clients and disks take no time. So the time of a request, divided by the round trip, is its count.
+Clients and disks take no time, so a request's duration divided by the RTT is its number of round trips.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Response(NamedTuple):
 
 
 class Sites:
-    """A cluster whose nodes are a given round trip apart. With zones, only those of different zones are."""
+    """A cluster whose nodes are a given RTT apart. With zones, only nodes of different zones are."""
 
     def __init__(self, cluster: SimCluster, round_trip_ms: float) -> None:
         self.cluster, self.loop = cluster, cluster.loop
@@ -92,18 +92,18 @@ class Sites:
 
     def set_round_trip(self, round_trip_ms: float) -> None:
         self.round_trip_s = round_trip_ms / 1000
-        for one, other in permutations(self.cluster.nodes.values(), 2):
-            is_near = self.cluster.shape.zones and one.config.zone == other.config.zone
+        for source, target in permutations(self.cluster.nodes.values(), 2):
+            is_near = self.cluster.shape.zones and source.config.zone == target.config.zone
             delay_s = _NEAR_S if is_near else self.round_trip_s / 2
-            self.cluster.network.path(one.host, other.host).draw_s = lambda delay_s=delay_s: delay_s
+            self.cluster.network.path(source.host, target.host).draw_s = lambda delay_s=delay_s: delay_s
 
     def at(self, site: str) -> list[str]:
         return [name for name, node in self.cluster.nodes.items() if node.config.zone == site]
 
     def cut(self, some: Sequence[str], others: Sequence[str], *, is_cut: bool = True) -> None:
         network, nodes = self.cluster.network, self.cluster.nodes
-        for one, other in [*product(some, others), *product(others, some)]:
-            (network.close_path if is_cut else network.open_path)(nodes[one].host, nodes[other].host)
+        for source, target in [*product(some, others), *product(others, some)]:
+            (network.close_path if is_cut else network.open_path)(nodes[source].host, nodes[target].host)
 
     async def set_bucket(self, name: str = "0", **properties: Any) -> None:
         """Change a bucket, and wait until all nodes route by the new properties."""
@@ -122,7 +122,7 @@ class Sites:
     async def request(
         self, name: str, method: str, path: str, body: bytes = b"", kind: str = "json"
     ) -> Response:
-        """Send an HTTP request with the rights of the operator."""
+        """Send an HTTP request with the operator's permissions."""
         secret = self.cluster.shape.secret
         head = [
             f"{method} {path} HTTP/1.1",
@@ -139,7 +139,7 @@ class Sites:
         return Response(response.status, response.read())
 
     async def counted(self, work: Awaitable[T]) -> tuple[T, float]:
-        """The result of some work, and the round trips that it has taken."""
+        """Return the result of ``work``, and the number of round trips that it took."""
         begun_s = self.loop.time()
         result = await work
         return result, round((self.loop.time() - begun_s) / self.round_trip_s, 1)
@@ -151,8 +151,8 @@ class Sites:
         await self.cluster.wait_until(condition, what, TIMEOUT_S)
 
 
-def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:
-    """Found a cluster of three nodes over such links, and run a story on it."""
+def at_distance(round_trip_ms: float, scenario: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:
+    """Form a cluster, of three nodes by default, over links with this RTT, and run a scenario on it."""
     loop = VirtualLoop(random.Random(0))
     failures: list[object] = []
     loop.set_exception_handler(lambda _, context: failures.append(context))
@@ -170,17 +170,17 @@ def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **
     )
     sites = Sites(cluster, round_trip_ms)
 
-    async def whole() -> T:
+    async def main() -> T:
         await cluster.form()
         # The nodes gossip, and measure their links.
         await asyncio.sleep(3 + 4 * sites.round_trip_s)
         try:
-            return await loop.spawn(Process("clients", "127.9.0.1"), story(sites))
+            return await loop.spawn(Process("clients", "127.9.0.1"), scenario(sites))
         finally:
             for connection in sites.connections:
                 connection.close()
 
     with without_logs():
-        result = run(whole(), lambda: loop)
+        result = run(main(), lambda: loop)
     assert not failures, failures
     return result

@@ -1,4 +1,4 @@
-"""``/v1/can-stop`` says whether waiting can help, on whole nodes in virtual time."""
+"""``/v1/can-stop`` reports whether waiting can help. The tests run complete nodes in virtual time."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ async def isolate(sites, names, *, is_cut=True):
     ("shape", "properties"),
     [({"nodes": 3}, {"w": 3}), ({"nodes": 5}, {"pw": 3}), ({"nodes": 3, "zones": 3}, {"w": "each"})],
 )
-def test_a_permanent_refusal_comes_only_after_all_that_can_improve(shape, properties):
+def test_refusal_is_permanent_only_when_no_temporary_cause_remains(shape, properties):
     async def scenario(sites):
         await sites.set_bucket(**properties)
         await asyncio.sleep(4)

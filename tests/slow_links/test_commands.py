@@ -56,9 +56,9 @@ WITH_KEYS = {
     """,
     5: "MOVE",
 }
-"""The names of the commands with keys, by their round trips in a plain bucket."""
-IN_EXACT_BUCKETS = {"MOVE": 6}
-"""In an exact bucket all other commands take two round trips: one to the owner, and its own."""
+"""The commands with keys, by their number of round trips in an eventually consistent bucket."""
+IN_STRONG_BUCKETS = {"MOVE": 6}
+"""In a strongly consistent bucket, all other commands take two: one to the leader, and one to replicate."""
 WITHIN_A_SITE = {"SADIK.EXPLAIN": 1}
 """With ``local`` quorums only this command waits for another site, because it shows all replicas."""
 
@@ -120,7 +120,7 @@ REFUSED = {
     "OBJECT|FREQ": "LFU",
     "SCRIPT|KILL": "NOTBUSY",
 }
-"""The commands whose right reply is an error here, with a part of its text."""
+"""The commands whose correct reply is an error here, with a part of its text."""
 
 _OF_CLUSTER_CLIENTS = ("CLUSTER", "ASKING", "READONLY", "READWRITE")
 _TURNS_S = 0.004
@@ -163,14 +163,14 @@ def other_cases() -> Iterator[tuple[str, int]]:
 
 
 def test_every_command_has_a_case_and_a_count() -> None:
-    rows = [one for row in COMMANDS.values() for one in (row, *row.subcommands)]
+    rows = [command for row in COMMANDS.values() for command in (row, *row.subcommands)]
     names = {row.name.upper() for row in rows if row.handler or not row.subcommands}
     with_keys = {name_of(commands_in(example.line)[0]) for example in EXAMPLES}
     assert with_keys == by_name(WITH_KEYS).keys()
     assert with_keys | {name_of(commands_in(case)[-1]) for case, _ in other_cases()} == names
 
 
-async def fault_of(sites: Sites, client: Connection, words: list[bytes], most: int) -> str:
+async def problem_of(sites: Sites, client: Connection, words: list[bytes], most: int) -> str:
     """Send a command. Returns what is wrong with its reply or its time, or ``""``."""
     reply, round_trips = await sites.counted(client(*words))
     refusal = REFUSED.get(name_of(words))
@@ -186,7 +186,7 @@ async def send_all(client: Connection, commands: list[list[bytes]]) -> None:
         assert not isinstance(reply, Error), (words, reply)
 
 
-async def far_from_the_coordinator(sites: Sites) -> str:
+async def forwarding_node(sites: Sites) -> str:
     """A node that forwards the updates of the tag ``t``."""
     counts = {
         name: (await sites.counted((await sites.connect(name))("INCR", "{t}")))[1] for name in sites.names
@@ -214,20 +214,24 @@ async def prepare(
     return client, words
 
 
-async def faults_at(
+async def problems_at(
     sites: Sites, node: str, most: Callable[[list[bytes]], int], tag: str = "t"
 ) -> dict[str, str]:
-    """Send all examples to a node, and return the fault of each."""
+    """Send all examples to a node, and return what is wrong with each."""
 
     async def play(number: int, client: Connection, words: list[bytes]) -> str:
         await asyncio.sleep(number * _SPACING_S)
-        return await fault_of(sites, client, words, most(words))
+        return await problem_of(sites, client, words, most(words))
 
-    scripts = [[b"SCRIPT", b"LOAD", one.encode()] for one in (examples.COUNT_SCRIPT, examples.READ_SCRIPT)]
+    scripts = [
+        [b"SCRIPT", b"LOAD", script.encode()] for script in (examples.COUNT_SCRIPT, examples.READ_SCRIPT)
+    ]
     await send_all(await sites.connect(node), scripts)
-    prepared = await asyncio.gather(*(prepare(sites, node, *one, tag) for one in enumerate(EXAMPLES)))
+    prepared = await asyncio.gather(
+        *(prepare(sites, node, *numbered, tag) for numbered in enumerate(EXAMPLES))
+    )
     await sites.rest()
-    faults = await asyncio.gather(*(play(number, *one) for number, one in enumerate(prepared)))
+    faults = await asyncio.gather(*(play(number, *request) for number, request in enumerate(prepared)))
     return {f"{node} {example.line}": fault for example, fault in zip(EXAMPLES, faults, strict=True)}
 
 
@@ -236,15 +240,17 @@ async def faults_at(
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
 def test_commands_with_keys(round_trip_ms: int, bucket: str) -> None:
-    stated = by_name(WITH_KEYS) if bucket == "plain" else IN_EXACT_BUCKETS
+    stated = by_name(WITH_KEYS) if bucket == "plain" else IN_STRONG_BUCKETS
 
     async def scenario(sites: Sites) -> dict[str, str]:
         client = await sites.connect("n1")
         if bucket == "exact":
             await send_all(client, commands_in("SADIK.BUCKET SET '{\"consistent\": true}'"))
             await sites.rest()
-        node = await far_from_the_coordinator(sites)
-        return await faults_at(sites, node, lambda words: stated.get(name_of(words), 2 * (bucket != "plain")))
+        node = await forwarding_node(sites)
+        return await problems_at(
+            sites, node, lambda words: stated.get(name_of(words), 2 * (bucket != "plain"))
+        )
 
     check(at_distance(round_trip_ms, scenario))
 
@@ -268,7 +274,7 @@ def test_no_command_with_keys_waits_for_another_site_with_local_quorums(size: in
         faults = {}
         # The tags share a slot. So each node has another role: coordinator, replica, or neither.
         for node, tag in zip(sites.at("z1"), tags_of_one_slot(), strict=False):
-            faults |= await faults_at(sites, node, within_a_site, tag)
+            faults |= await problems_at(sites, node, within_a_site, tag)
         return faults
 
     check(at_distance(200, scenario, nodes=2 * size, zones=2))
@@ -281,9 +287,9 @@ def test_a_command_on_one_key_takes_no_round_trip_at_home_and_one_elsewhere(size
         await make_local(sites, copies, home="z1")
         tags, faults = tags_of_one_slot(), {}
         for node in sites.at("z1")[:2]:
-            faults |= await faults_at(sites, node, within_a_site, next(tags))
+            faults |= await problems_at(sites, node, within_a_site, next(tags))
         for node in sites.at("z0"):
-            faults |= await faults_at(sites, node, lambda words: 1, next(tags))
+            faults |= await problems_at(sites, node, lambda words: 1, next(tags))
         return faults
 
     check(at_distance(200, scenario, nodes=2 * size, zones=2))
@@ -304,7 +310,7 @@ def test_other_commands(round_trip_ms: int) -> None:
             *before, words = commands_in(case)
             await send_all(client, before)
             await sites.rest(bool(before))
-            faults[case] = await fault_of(sites, client, words, most)
+            faults[case] = await problem_of(sites, client, words, most)
             client.close()
         return faults
 

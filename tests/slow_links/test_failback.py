@@ -1,4 +1,4 @@
-"""A site gets its keys back only when it has the writes of the site that stood in."""
+"""A home site gets its keys back only when it has the writes of the fallback site."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ async def lose_home(sites, fault="cut", count=2, zones=2):
     return await Worker(sites, sites.names[-1]).write()
 
 
-async def returned(sites, names=()):
+async def until_home_serves(sites, names=()):
     await sites.cluster.wait_until(lambda: serving(sites, names) == {"z0"}, "the site returns", 30)
 
 
 @pytest.mark.parametrize(("fault", "nodes"), [("cut", 6), ("pause", 4), ("kill", 4)])
-def test_the_stand_in_serves_all_sites_until_the_home_has_caught_up(fault, nodes):
+def test_fallback_site_serves_all_sites_until_the_home_has_caught_up(fault, nodes):
     async def scenario(sites):
         worker = await lose_home(sites, fault)
         with backlog():
@@ -51,7 +51,7 @@ def test_the_stand_in_serves_all_sites_until_the_home_has_caught_up(fault, nodes
             assert await (await sites.connect("n1"))("KEYS", f"s{worker.keys[0]}")
             assert "failback" in str((await sites.request("n2", "GET", "/v1/moves")).document["work"])
         async with Counting(sites, sites.names) as counting:
-            await returned(sites)
+            await until_home_serves(sites)
             await asyncio.sleep(1)
         assert (counting.errors, counting.slowest_s < 1.2) == ([], True)
         await worker.check(*sites.names)
@@ -66,14 +66,16 @@ def test_both_sides_keep_their_writes_while_links_heal_one_by_one(count, zones):
         workers = [await lose_home(sites, "cut", count, zones), await Worker(sites, "n1").write()]
         home = sites.at("z0")
         with backlog():
-            for near, far in product(home, [name for name in sites.names[::-1] if name not in home]):
-                sites.cut([near], [far], is_cut=False)
+            for home_node, remote_node in product(
+                home, [name for name in sites.names[::-1] if name not in home]
+            ):
+                sites.cut([home_node], [remote_node], is_cut=False)
                 await asyncio.sleep(3)
                 for worker in workers:
                     await worker.check()
             for worker in workers:
                 await worker.check(*sites.names)
-        await returned(sites)
+        await until_home_serves(sites)
 
     across(scenario, count * zones, zones)
 
@@ -90,7 +92,7 @@ def test_only_the_next_site_by_name_succeeds_a_lost_home():
     across(scenario, 3, 3)
 
 
-def test_a_third_site_serves_if_the_stand_in_dies_before_the_home_has_caught_up():
+def test_third_site_serves_if_the_fallback_dies_before_the_home_has_caught_up():
     async def scenario(sites):
         worker = await lose_home(sites, "cut", 1, 3)
         strike(sites, ["n2"], "kill")
@@ -99,18 +101,18 @@ def test_a_third_site_serves_if_the_stand_in_dies_before_the_home_has_caught_up(
             await asyncio.sleep(5)
             await worker.check("n1", "n3")
             assert serving(sites) == {"z2"}
-        # The hints have died with the stand-in.
-        await returned(sites)
+        # The hints were lost with the fallback.
+        await until_home_serves(sites)
         await worker.check("n1", "n3")
         async with Counting(sites, ["n1", "n3"] * 2):
             strike(sites, ["n2"], "kill", is_over=True)
             await asyncio.sleep(4)
-            await returned(sites)
+            await until_home_serves(sites)
 
     across(scenario, 3, 3)
 
 
-def test_the_home_serves_without_its_stand_in_which_remembers_its_writes_after_a_restart():
+def test_home_serves_while_its_fallback_is_down_and_gets_its_writes_after_a_restart():
     async def scenario(sites):
         worker = await lose_home(sites, count=1)
         with backlog():
@@ -143,7 +145,7 @@ def test_a_second_cut_during_the_hand_over_loses_nothing(round_trips):
             cut_off(sites, ["n1"], is_cut=False)
             await asyncio.sleep(3)
             assert await client("INCR", "ids") == 2
-        await returned(sites)
+        await until_home_serves(sites)
         await first.check()
 
     across(scenario, 2)
@@ -175,7 +177,7 @@ def test_the_only_replica_of_a_site_catches_up_without_delaying_other_sites(faul
                 strike(sites, ["n1"], fault, is_over=True)
                 await asyncio.sleep(3)
                 await worker.check(*["n1", "n3"] * 4)
-            await returned(sites, ["n1", "n3"])
+            await until_home_serves(sites, ["n1", "n3"])
             await worker.check(*["n1", "n3"] * 4)
         assert (counting.errors, counting.slowest_s < 0.02) == ([], True)
 
@@ -188,7 +190,7 @@ def test_all_nodes_return_to_the_home_at_once_if_one_cannot_take_part_in_a_hand_
         await lose_home(sites, count=1)
         with backlog():
             cut_off(sites, ["n1"], is_cut=False)
-            await returned(sites)
+            await until_home_serves(sites)
 
     across(scenario, 2)
 

@@ -109,7 +109,7 @@ def hand_overs(sites, refused=()):
 
 
 @pytest.mark.parametrize("fault", ["cut", "pause", "kill"])
-def test_each_written_bucket_stays_at_its_own_stand_in_until_its_hand_over(fault):
+def test_each_written_bucket_stays_at_its_own_fallback_until_its_hand_over(fault):
     async def scenario(sites):
         counters = await lose(sites, sites.at("z0"), fault)
         with backlog():
@@ -126,7 +126,7 @@ def test_each_written_bucket_stays_at_its_own_stand_in_until_its_hand_over(fault
     across(scenario, 5, 3)
 
 
-def test_a_failing_hand_over_is_repeated_ever_more_rarely_and_holds_up_no_other_bucket():
+def test_failing_hand_over_backs_off_and_delays_no_other_bucket():
     async def scenario(sites):
         counters = await lose(sites, sites.at("z0"))
         with hand_overs(sites, refused=["jobs"]) as begun:
@@ -166,7 +166,7 @@ def test_two_lost_sites_get_their_buckets_back_one_after_the_other(first, second
     across(scenario, 5, 3)
 
 
-def test_the_stand_ins_remember_all_their_buckets_after_a_restart():
+def test_fallbacks_remember_all_their_buckets_after_a_restart():
     async def scenario(sites):
         counters = await lose(sites, sites.at("z0"))
         with backlog():

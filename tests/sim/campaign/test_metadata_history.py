@@ -8,13 +8,13 @@ from sadik.sim.campaign.metadata_history import MetadataHistory
 from tests.sim.campaign.scripted import steps_of, trial_of
 
 
-def violations(story, *, fault_periods=(), **options):
+def violations(scenario, *, fault_periods=(), **options):
     """Check the read at the end. ``new`` begins an incarnation, and ``other`` sets another field."""
     trial = trial_of(**options)
     trial.fault_periods.spans += map(list, fault_periods)
     history = MetadataHistory(trial, {"field": "default"})
     history.add_initial({"field": "restored"})
-    *changes, (kind, read, (shown,)) = steps_of(story)
+    *changes, (kind, read, (shown,)) = steps_of(scenario)
     for verb, call, (value,) in changes:
         history.add(call, {"other" if verb == "other" else "field": value}, begins_incarnation=verb == "new")
     return list(history.violations(read, {"field": shown}, is_final=kind == "final"))

@@ -1,4 +1,4 @@
-"""What a power cut leaves of a simulated disk: rules by which the log engine is measured."""
+"""What survives a power cut on a simulated disk. The log engine is tested against these rules."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.sim.disks import code_of, disk, written
 SEEDS = range(200)
 
 
-def ends(files: SimFiles, look: Callable[[SimFiles], object]) -> set[object]:
-    """Every outcome that ``look`` sees over many power cuts of the same moment."""
+def outcomes(files: SimFiles, observe: Callable[[SimFiles], object]) -> set[object]:
+    """Return every distinct result of ``observe`` over many power cuts at the same moment."""
     seen = set()
     for seed in SEEDS:
         copy = files.fork()
         copy.power_cut(random.Random(seed))
-        seen.add(look(copy))
+        seen.add(observe(copy))
     return seen
 
 
@@ -31,44 +31,45 @@ def test_synced_bytes_under_a_synced_name_always_survive() -> None:
     files = disk()
     file = written(files, "/data/f", b"safe")
     file.write_at(b"-and-more", 4)
-    assert ends(files, lambda copy: copy.content("/data/f")[:4]) == {b"safe"}
+    assert outcomes(files, lambda copy: copy.content("/data/f")[:4]) == {b"safe"}
 
 
 def test_unsynced_bytes_may_be_lost_kept_or_torn() -> None:
-    """All three must really come up, or runs on this disk prove nothing."""
+    """All three outcomes must really occur, or runs on this disk prove nothing."""
     files = disk()
     file = written(files, "/data/f", b"", sync=True)
     file.write_at(b"x" * 2000, 0)
-    seen = ends(files, lambda copy: copy.content("/data/f"))
+    seen = outcomes(files, lambda copy: copy.content("/data/f"))
     assert {b"", b"x" * 2000} <= seen
     assert any(0 < len(end) < 2000 for end in seen)  # type: ignore[arg-type]
 
 
-def test_bytes_without_a_synced_name_are_lost_with_it() -> None:
-    """The Z24 of other stores: a segment was synced, its directory was not, and the segment was gone."""
+def test_synced_file_may_be_lost_if_its_directory_was_not_synced() -> None:
+    """A classic bug of other stores: a segment was synced, its directory was not, and the segment was
+    lost."""
     files = disk()
     file = files.open("/data/f", create=True)
     file.write_at(b"x", 0)
     file.sync()
-    assert ends(files, lambda copy: tuple(copy.paths())) == {(), ("/data/f",)}
+    assert outcomes(files, lambda copy: tuple(copy.paths())) == {(), ("/data/f",)}
 
 
 def test_directory_made_without_syncing_its_parent_is_lost_with_all_in_it() -> None:
     files = disk()
     files.make_directory("/data/node")
     written(files, "/data/node/f", b"x")
-    assert ends(files, lambda copy: tuple(copy.paths())) == {(), ("/data/node/f",)}
+    assert outcomes(files, lambda copy: tuple(copy.paths())) == {(), ("/data/node/f",)}
     files.sync_directory("/data")
-    assert ends(files, lambda copy: tuple(copy.paths())) == {("/data/node/f",)}
+    assert outcomes(files, lambda copy: tuple(copy.paths())) == {("/data/node/f",)}
 
 
 def test_rename_is_atomic_and_leaves_one_name() -> None:
-    """Old or new content under the target, never neither; a kept rename leaves no source."""
+    """The target has the old or the new content, never neither. A persisted rename leaves no source."""
     files = disk()
     written(files, "/data/f", b"old")
     written(files, "/data/f.tmp", b"new")
     files.rename("/data/f.tmp", "/data/f")
-    seen = ends(files, lambda copy: tuple((path, copy.content(path)) for path in copy.paths()))
+    seen = outcomes(files, lambda copy: tuple((path, copy.content(path)) for path in copy.paths()))
     assert seen == {
         (("/data/f", b"old"), ("/data/f.tmp", b"new")),
         (("/data/f", b"new"),),
@@ -76,23 +77,23 @@ def test_rename_is_atomic_and_leaves_one_name() -> None:
 
 
 def test_two_renames_never_give_a_file_two_names() -> None:
-    """Only the second of them kept: the first name goes all the same."""
+    """Even if only the second rename persists, the first name disappears."""
     files = disk()
     written(files, "/data/a", b"x")
     files.rename("/data/a", "/data/b")
     files.rename("/data/b", "/data/c")
-    seen = ends(files, lambda copy: tuple(copy.paths()))
+    seen = outcomes(files, lambda copy: tuple(copy.paths()))
     assert seen == {("/data/a",), ("/data/b",), ("/data/c",)}
 
 
-def test_changes_of_names_are_kept_independently() -> None:
-    """A removal may reach the disk though an earlier rename did not: the order is the engine's to enforce."""
+def test_directory_changes_persist_independently() -> None:
+    """A removal may reach the disk though an earlier rename did not, so the engine must enforce the order."""
     files = disk()
     written(files, "/data/old", b"x")
     written(files, "/data/new.tmp", b"x")
     files.rename("/data/new.tmp", "/data/new")
     files.remove("/data/old")
-    seen = ends(files, lambda copy: tuple(copy.paths()))
+    seen = outcomes(files, lambda copy: tuple(copy.paths()))
     assert seen == {
         ("/data/new.tmp", "/data/old"),
         ("/data/new", "/data/old"),
@@ -102,12 +103,12 @@ def test_changes_of_names_are_kept_independently() -> None:
 
 
 def test_writes_may_reach_the_disk_out_of_order_and_in_pieces() -> None:
-    """A later write without an earlier one; the hole reads as zeros or as garbage; sectors come singly."""
+    """A later write may persist without an earlier one, leaving zeros or garbage. Sectors persist singly."""
     files = disk()
     file = written(files, "/data/f", b"")
     file.write_at(b"a" * 1000, 0)
     file.write_at(b"b" * 1000, 1000)
-    seen = {bytes(end) for end in ends(files, lambda copy: copy.content("/data/f"))}  # type: ignore[call-overload]
+    seen = {bytes(end) for end in outcomes(files, lambda copy: copy.content("/data/f"))}  # type: ignore[call-overload]
     holes = [end[:1000] for end in seen if end[1000:] == b"b" * 1000 and end[:1000] != b"a" * 1000]
     assert bytes(1000) in holes
     assert any(hole.strip(b"\0a") for hole in holes), "garbage"
@@ -122,22 +123,22 @@ def test_unsynced_overwrite_leaves_old_or_new_bytes_never_garbage() -> None:
     files = disk()
     file = written(files, "/data/f", b"o" * 3000)
     file.write_at(b"n" * 3000, 0)
-    for end in ends(files, lambda copy: copy.content("/data/f")):
+    for end in outcomes(files, lambda copy: copy.content("/data/f")):
         assert set(end) <= set(b"on")  # type: ignore[call-overload]
 
 
-def test_unsynced_truncation_may_come_undone() -> None:
-    """A roll-back of a failed write is a change like any other."""
+def test_unsynced_truncation_may_be_lost() -> None:
+    """So the rollback of a failed write needs a sync like any other change."""
     files = disk()
     file = written(files, "/data/f", b"abc")
     file.truncate(1)
-    assert ends(files, lambda copy: copy.content("/data/f")) == {b"abc", b"a"}
+    assert outcomes(files, lambda copy: copy.content("/data/f")) == {b"abc", b"a"}
     file.sync()
-    assert ends(files, lambda copy: copy.content("/data/f")) == {b"a"}
+    assert outcomes(files, lambda copy: copy.content("/data/f")) == {b"a"}
 
 
 @pytest.mark.parametrize(("keep", "end"), [("none", b"one"), ("all", b"one-two-three")])
-def test_both_extremes_can_be_asked_for(keep: str, end: bytes) -> None:
+def test_power_cut_can_keep_none_or_all_of_the_unsynced_writes(keep: str, end: bytes) -> None:
     files = disk()
     file = written(files, "/data/f", b"one")
     file.write_at(b"-two", 3)
@@ -162,7 +163,7 @@ def test_power_cut_kills_handles_and_frees_locks() -> None:
     file.close()
 
 
-def test_the_same_seed_gives_the_same_end() -> None:
+def test_same_seed_gives_the_same_outcome() -> None:
     def end(seed: int) -> dict[str, bytes]:
         files = disk()
         for name in "abcdef":
@@ -187,10 +188,10 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.integers(0, 2**32))
-def test_content_is_what_a_plain_array_would_be_and_the_end_is_legal(
+def test_content_matches_a_bytearray_model_and_a_power_cut_leaves_a_legal_state(
     steps: list[tuple[object, ...]], seed: int
 ) -> None:
-    """Every byte of an end was at that place at the last sync or in a later write, or lies in a hole."""
+    """Each surviving byte was at that offset at the last sync or in a later write, or lies in a hole."""
     files = disk()
     file = written(files, "/data/f", b"")
     model = bytearray()
@@ -218,10 +219,10 @@ def test_content_is_what_a_plain_array_would_be_and_the_end_is_legal(
     end = files.content("/data/f")
     if not changed:
         assert end == durable
-    for place, byte in enumerate(end[: len(durable)]):
-        legal = {durable[place], 0} | {
-            data[place - offset] for offset, data in since if offset <= place < offset + len(data)
+    for position, byte in enumerate(end[: len(durable)]):
+        legal = {durable[position], 0} | {
+            data[position - offset] for offset, data in since if offset <= position < offset + len(data)
         }
         if byte not in legal:
             # Garbage only where a truncation may have cut the durable bytes away first.
-            assert any(length <= place for length in lengths)
+            assert any(length <= position for length in lengths)

@@ -1,4 +1,4 @@
-"""Faults that a test orders from a simulated disk."""
+"""Faults that a test injects into a simulated disk."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from sadik.sim.runtime.files import CrashPoint, DiskOperation, Fault, SimFiles
 from tests.sim.disks import code_of, disk, written
 
 
-def test_crash_stops_before_the_operation_and_nothing_later_counts() -> None:
-    """Cleanup code runs in the dying process, and must find that it changes nothing."""
+def test_crash_stops_before_the_operation_and_later_operations_have_no_effect() -> None:
+    """Cleanup code still runs in the crashing process, and must not change anything."""
     files = disk()
     file = written(files, "/data/f", b"one")
     lock = files.lock("/data/LOCK")
@@ -38,7 +38,7 @@ def test_crash_stops_before_the_operation_and_nothing_later_counts() -> None:
     files.open("/data/f", write=True).write_at(b"3", 0)
 
 
-def test_crash_within_a_write_hands_over_its_first_bytes() -> None:
+def test_crash_within_a_write_applies_its_first_bytes() -> None:
     files = disk()
     file = written(files, "/data/f", b"")
     files.crash_before(len(files.trace), taken=2)
@@ -50,7 +50,7 @@ def test_crash_within_a_write_hands_over_its_first_bytes() -> None:
         files.crash_before(0)
 
 
-def test_trace_counts_what_changes_or_syncs_and_nothing_else() -> None:
+def test_trace_records_only_changes_and_syncs() -> None:
     files = disk()
     file = written(files, "/data/f", b"x")
     file.read_at(1, 0)
@@ -105,7 +105,7 @@ def test_any_operation_fails_the_nth_time_and_changes_nothing(
     call(files, file)
 
 
-def test_fault_waits_for_its_turn_and_can_be_cleared() -> None:
+def test_fault_skips_operations_and_can_be_cleared() -> None:
     files = disk()
     file = written(files, "/data/f", b"")
     files.inject(Fault("write", errno.EIO, skip=2))
@@ -127,8 +127,9 @@ def test_write_can_be_short_or_fail_after_some_bytes() -> None:
     assert files.content("/data/f") == b"ABc"
 
 
-def test_failed_sync_that_loses_shows_new_bytes_and_forgets_them() -> None:
-    """Linux after EIO: pages are clean, the next sync says OK, and the disk has the old bytes."""
+def test_failed_sync_may_drop_dirty_bytes_that_reads_still_return() -> None:
+    """As Linux after EIO: the pages are marked clean, the next sync succeeds, and the disk has the old
+    bytes."""
     files = disk()
     file = written(files, "/data/f", b"old")
     file.write_at(b"new", 0)

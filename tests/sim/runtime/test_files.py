@@ -1,4 +1,4 @@
-"""The simulated disk as its users see it: the same answers as the operating system's, and damage."""
+"""The simulated disk's file API: it behaves like the operating system's, and can be damaged."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def any_files(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[Files, st
     return SystemFiles(), str(tmp_path)
 
 
-def test_names_behave_as_on_a_real_disk(any_files: tuple[Files, str]) -> None:
-    """The same story on both; every answer and every errno has to agree with what is written here."""
+def test_directory_operations_behave_as_on_a_real_disk(any_files: tuple[Files, str]) -> None:
+    """The same calls run on both disks, and must give the same results and errnos."""
     files, root = any_files
     files.make_directory(f"{root}/a/b")
     files.make_directory(f"{root}/a/b")
@@ -71,9 +71,9 @@ def test_a_file_behaves_as_on_a_real_disk(any_files: tuple[Files, str]) -> None:
     assert reader.read_at(1, 3) == b"H"
     files.remove(f"{root}/f")
     assert reader.read_at(1, 3) == b"H", "a removed file lives on in its handles"
-    for each in (file, reader, writer):
-        each.close()
-        each.close()
+    for handle in (file, reader, writer):
+        handle.close()
+        handle.close()
     assert code_of(lambda: file.read_at(1, 0)) == errno.EBADF
 
 
@@ -117,7 +117,7 @@ def test_mapping_follows_truncation_and_is_freed_with_its_view() -> None:
     assert inode.mappings == []
 
 
-def test_kill_keeps_what_was_handed_over_but_makes_nothing_durable() -> None:
+def test_kill_keeps_unsynced_writes_but_makes_nothing_durable() -> None:
     files = disk()
     file, _ = written(files, "/data/f", b"one", sync=False), files.lock("/data/LOCK")
     files.kill()
@@ -128,8 +128,8 @@ def test_kill_keeps_what_was_handed_over_but_makes_nothing_durable() -> None:
     assert files.content("/data/f") == b""
 
 
-def test_fork_has_the_same_future_and_no_handles() -> None:
-    """One story, many ends: the copy neither shares bytes with the original nor knows its locks."""
+def test_fork_copies_the_unsynced_state_but_no_handles() -> None:
+    """Forks give one scenario many outcomes. A fork shares neither bytes nor locks with the original."""
     files = disk()
     file = written(files, "/data/f", b"one", sync=False)
     files.rename("/data/f", "/data/g")
@@ -150,8 +150,8 @@ def test_fork_has_the_same_future_and_no_handles() -> None:
         ]
 
 
-def test_full_disk_takes_what_fits_then_refuses_and_recovers() -> None:
-    """As tmpfs and ext4: a short count first, then ENOSPC; a removal gives room back."""
+def test_full_disk_writes_what_fits_then_refuses_and_recovers() -> None:
+    """As on tmpfs and ext4: first a short write, then ENOSPC. Removing a file frees its space."""
     files = disk(capacity_bytes=10)
     other = written(files, "/data/other", b"1234")
     file = written(files, "/data/f", b"")
@@ -193,8 +193,8 @@ def test_flipped_bits_are_on_the_medium_and_in_every_view() -> None:
         files.damage("/data/f", 2, b"xy")
 
 
-def test_a_file_that_the_medium_loses_is_no_operation_of_the_process() -> None:
-    """Found by a seed of default: a crash that waited for the node's next operation struck the nemesis."""
+def test_losing_a_file_does_not_count_as_an_operation_of_the_process() -> None:
+    """Found by a seed of ``default``: a crash scheduled for the node's next operation hit the nemesis."""
     files = disk()
     written(files, "/data/f", b"abc")
     counted = files.script.counted
@@ -223,8 +223,8 @@ def test_spoiled_range_fails_every_read_that_touches_it() -> None:
     assert code_of(lambda: files.open("/data/f").read_at(1, 45)) == errno.EIO
 
 
-def test_what_the_model_leaves_out_is_refused() -> None:
-    """Better an error than a rename whose half is lost in a way no disk knows."""
+def test_operations_that_the_model_does_not_support_are_refused() -> None:
+    """An error is better than a rename that is half lost in a way that no real disk allows."""
     files = SimFiles(directories=["/a", "/b"])
     written(files, "/a/f", b"")
     assert code_of(lambda: files.rename("/a/f", "/b/f")) == errno.EXDEV

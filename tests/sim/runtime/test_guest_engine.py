@@ -42,8 +42,8 @@ def opened(files: SimFiles, leftovers: ExitStack) -> Engine:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_power_cut_leaves_the_first_writes_and_all_that_were_synced(seed: int) -> None:
-    """The names of all directories above the engine's own must be durable, too."""
+def test_power_cut_leaves_a_prefix_of_the_writes_that_includes_the_synced_ones(seed: int) -> None:
+    """The entries of all parent directories of the engine's directory must be durable, too."""
     files = SimFiles()
     with ExitStack() as leftovers:
         engine = opened(files, leftovers)
@@ -57,7 +57,7 @@ def test_power_cut_leaves_the_first_writes_and_all_that_were_synced(seed: int) -
     assert sum(kept) >= 4
 
 
-def test_full_disk_refuses_a_write_and_a_failed_sync_is_made_up_for() -> None:
+def test_full_disk_refuses_a_write_and_reopening_makes_up_for_a_failed_sync() -> None:
     files = SimFiles()
     with ExitStack() as leftovers:
         engine = opened(files, leftovers)
@@ -76,19 +76,19 @@ def test_full_disk_refuses_a_write_and_a_failed_sync_is_made_up_for() -> None:
 
 
 @pytest.mark.parametrize(("engine", "seed"), [("sqlite", 6), ("lmdb", 4)])
-def test_run_with_faults_of_disks_is_clean_repeats_and_leaves_no_files(engine, seed, monkeypatch) -> None:
+def test_run_with_disk_faults_is_clean_deterministic_and_leaves_no_files(engine, seed, monkeypatch) -> None:
     with tempfile.TemporaryDirectory(
         dir=guest_engine._RAM_DIRECTORY if Path("/dev/shm").exists() else None
-    ) as place:
-        monkeypatch.setattr(guest_engine, "_RAM_DIRECTORY", place)
+    ) as directory:
+        monkeypatch.setattr(guest_engine, "_RAM_DIRECTORY", directory)
         first, second = (run_seed(seed, "disks", engine=engine) for _ in range(2))
-        assert list(Path(place).iterdir()) == []
+        assert list(Path(directory).iterdir()) == []
     assert first.violations == []
     assert first.hash == second.hash
     assert "power_cut" in {fault.kind for fault in first.history.faults}
 
 
-def test_wrong_engine_is_found() -> None:
+def test_faulty_engine_is_detected() -> None:
     assert run_seed(1, "calm", engine="stubborn").violations
 
 

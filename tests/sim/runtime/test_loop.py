@@ -1,4 +1,4 @@
-"""The loop of simulated processes: time, order, death, and what it forbids."""
+"""The virtual event loop: time, callback order, killed processes, and forbidden calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 from sadik.sim.runtime.loop import START_S, Process, SimulationError, VirtualLoop, run
 
 
-def test_time_goes_on_only_while_nobody_has_anything_to_do() -> None:
+def test_time_advances_only_while_the_loop_is_idle() -> None:
     async def scenario() -> float:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(3600)
@@ -56,12 +56,12 @@ def _turns(seed: int) -> list[str]:
     return run(scenario(), lambda: loop)
 
 
-def test_between_processes_the_seed_chooses() -> None:
+def test_seed_determines_the_order_between_processes() -> None:
     assert _turns(1) == _turns(1)
     assert len({"".join(_turns(seed)) for seed in range(10)}) > 5
 
 
-def test_a_killed_process_runs_nothing_any_more_not_even_its_cleanup() -> None:
+def test_killed_process_runs_nothing_more_not_even_its_cleanup() -> None:
     found: list[str] = []
     loop = VirtualLoop()
 
@@ -99,7 +99,7 @@ def test_a_task_that_is_killed_before_it_starts_leaves_no_unawaited_coroutine() 
     assert inspect.getcoroutinestate(handler) == inspect.CORO_CLOSED
 
 
-def test_a_paused_process_does_later_what_was_due_meanwhile() -> None:
+def test_paused_process_runs_overdue_timers_when_it_resumes() -> None:
     loop = VirtualLoop()
 
     async def sleeper() -> float:
@@ -119,7 +119,7 @@ def test_a_paused_process_does_later_what_was_due_meanwhile() -> None:
     assert run(scenario(), lambda: loop) == START_S + 6
 
 
-def test_sets_of_tasks_have_an_order_that_no_address_decides() -> None:
+def test_order_of_task_sets_does_not_depend_on_memory_addresses() -> None:
     async def scenario() -> list[str]:
         tasks = [asyncio.create_task(asyncio.sleep(1), name=str(number)) for number in range(20)]
         done, _ = await asyncio.wait(tasks)
@@ -131,7 +131,7 @@ def test_sets_of_tasks_have_an_order_that_no_address_decides() -> None:
     assert run(scenario()) == first
 
 
-def test_waiting_for_ever_is_an_error() -> None:
+def test_deadlock_is_an_error() -> None:
     async def scenario() -> None:
         await asyncio.get_running_loop().create_future()
 
@@ -139,7 +139,7 @@ def test_waiting_for_ever_is_an_error() -> None:
         run(scenario())
 
 
-def test_going_round_without_time_going_on_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_livelock_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sadik.sim.runtime.scheduler.RUNAWAY_TURNS", 1000)
 
     async def scenario() -> None:
@@ -166,18 +166,18 @@ def test_threads_and_sockets_are_errors() -> None:
     async def own_socket() -> None:
         socket.socket()
 
-    for story in (threads, sockets, names, own_thread, own_socket):
+    for scenario in (threads, sockets, names, own_thread, own_socket):
         with pytest.raises(SimulationError, match="not possible in a simulation"):
-            run(story())
-    # Outside of it both are as before.
+            run(scenario())
+    # Outside a simulation, both work as usual.
     socket.socket().close()
     thread = threading.Thread(target=int)
     thread.start()
     thread.join()
 
 
-def test_error_on_its_way_to_a_task_is_not_reported_when_the_task_dies(caplog):
-    """The task would have taken it, so no code has overlooked it."""
+def test_undelivered_error_of_a_killed_task_is_not_logged_as_never_retrieved(caplog):
+    """The task would have retrieved it, so no code has overlooked it."""
 
     async def scenario():
         loop, process = asyncio.get_running_loop(), Process("waiter")

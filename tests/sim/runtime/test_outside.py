@@ -9,7 +9,7 @@ from sadik.sim.runtime.loop import VirtualLoop, run
 from sadik.sim.runtime.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWorker, true_ms
 
 
-def test_a_wrong_wall_clock_leaves_the_monotonic_one_alone() -> None:
+def test_wall_clock_offset_does_not_affect_the_monotonic_clock() -> None:
     loop = VirtualLoop()
 
     async def scenario() -> None:
@@ -25,13 +25,13 @@ def test_a_wrong_wall_clock_leaves_the_monotonic_one_alone() -> None:
     run(scenario(), lambda: loop)
 
 
-def test_random_bytes_are_those_of_the_seed() -> None:
-    one, again, other = (SeededEntropy(seed).random_bytes(16) for seed in ("a", "a", "b"))
-    assert one == again != other
+def test_seed_determines_the_random_bytes() -> None:
+    first, again, other = (SeededEntropy(seed).random_bytes(16) for seed in ("a", "a", "b"))
+    assert first == again != other
 
 
-def test_a_worker_does_one_piece_after_another() -> None:
-    """Each is done when its time is over, with the error that it has met; the end waits for none."""
+def test_worker_runs_jobs_sequentially() -> None:
+    """Each job completes after its duration and reports its error. Closing completes the rest at once."""
     loop = VirtualLoop()
     done: list[tuple[str, float, OSError | None]] = []
 

@@ -52,7 +52,7 @@ def test_finished_and_cancelled_callbacks_are_released(loop: VirtualLoop) -> Non
     assert finished() is None
 
 
-def test_a_process_goes_on_after_a_callback_has_raised(loop: VirtualLoop) -> None:
+def test_process_continues_after_a_callback_has_raised(loop: VirtualLoop) -> None:
     errors: list[type] = []
     loop.set_exception_handler(lambda loop, context: errors.append(type(context["exception"])))
     process = Process("p")

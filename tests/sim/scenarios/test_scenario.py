@@ -1,11 +1,11 @@
-"""The text of a scenario around what it puts out."""
+"""Parsing a scenario's text, and rendering it with its output."""
 
 from __future__ import annotations
 
 from sadik.sim.scenarios.scenario import parse
 from sadik.sim.scenarios.stage import play
 
-STORY = """\
+SCENARIO_TEXT = """\
 # One node.
 
 cluster A
@@ -18,16 +18,16 @@ show cart
 
 
 def test_text_is_kept_around_the_output():
-    """Only what is indented below a command changes; comments and blank lines are the author's."""
-    scenario = parse(STORY)
+    """Only the indented output below a command changes. Comments and blank lines are preserved."""
+    scenario = parse(SCENARIO_TEXT)
     outputs = [list(command.expected) for command in scenario.commands]
-    assert scenario.render(outputs) == STORY
+    assert scenario.render(outputs) == SCENARIO_TEXT
     assert scenario.difference(outputs) == ""
     assert "+    new" in scenario.difference([[], ["new"], outputs[2]])
 
 
-def test_output_that_is_new_goes_below_its_command():
-    """A file without any output becomes one with it."""
-    bare = "".join(line + "\n" for line in STORY.splitlines() if not line.startswith(" "))
+def test_new_output_is_inserted_below_its_command():
+    """Rendering adds the output to a file that has none."""
+    bare = "".join(line + "\n" for line in SCENARIO_TEXT.splitlines() if not line.startswith(" "))
     scenario = parse(bare)
-    assert scenario.render(play(scenario)) == STORY
+    assert scenario.render(play(scenario)) == SCENARIO_TEXT

@@ -1,4 +1,4 @@
-"""Scenarios as they are played: those of docs/scenarios go as they are told, and mistakes are too."""
+"""Playing scenarios: those in docs/scenarios give their documented output, and mistakes are reported."""
 
 from __future__ import annotations
 
@@ -19,14 +19,13 @@ def test_there_are_scenarios():
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario_goes_as_it_is_told(path):
-    """They teach, so what they tell must be what happens."""
+def test_scenario_gives_its_documented_output(path):
+    """The scenarios are teaching material, so they must show what really happens."""
     scenario = parse(path.read_text())
     assert scenario.difference(play(scenario)) == ""
 
 
-def test_every_scenario_explains_itself():
-    """Each begins with what it is about, and every file's expected output is there."""
+def test_every_scenario_has_an_introduction_and_expected_output():
     for path in SCENARIOS:
         scenario = parse(path.read_text())
         assert path.read_text().startswith("# "), path
@@ -34,13 +33,13 @@ def test_every_scenario_explains_itself():
 
 
 def test_scenario_is_the_same_after_others():
-    """Nothing of one story is left for the next."""
+    """No state leaks from one scenario into the next."""
     scenario = parse("cluster A\nalice@A> SET cart milk\nshow cart\n")
     assert play(scenario) == play(scenario)
 
 
 @pytest.mark.parametrize(
-    ("story", "message"),
+    ("text", "message"),
     [
         ("", "line 1: a scenario must begin with: cluster NODE..."),
         ("kill A\n", "line 1: a scenario must begin with: cluster NODE..."),
@@ -69,15 +68,14 @@ def test_scenario_is_the_same_after_others():
         ),
     ],
 )
-def test_a_mistake_is_told_with_its_line(story, message):
-    """Who writes a scenario is told what is wrong, and where."""
+def test_mistake_is_reported_with_its_line_number(text, message):
     with pytest.raises(ScenarioError) as caught:
-        play(parse(story))
+        play(parse(text))
     assert str(caught.value).startswith(message)
 
 
-def test_an_operator_who_is_refused_is_told_why():
-    """With the story's names for nodes."""
+def test_refused_layout_change_prints_its_reason():
+    """The message uses the scenario's node names."""
     outputs = play(parse("cluster B A\njoin A\nlayout"))
     assert outputs[1:] == [
         ["refused: node A is already in the layout"],
@@ -85,8 +83,8 @@ def test_an_operator_who_is_refused_is_told_why():
     ]
 
 
-def test_a_node_that_cannot_be_reached_is_told():
-    """A client's failure is part of the story, not an error of it."""
+def test_unreachable_node_is_reported_in_the_output():
+    """A failed request is part of the scenario's output, not a ScenarioError."""
     outputs = play(parse("cluster A B C\nkill A\nalice@A> SET cart milk\nstart A\nshow cart"))
     assert outputs[2] == ["   0.0  alice: A cannot be reached"]
     assert outputs[4] == ["A  nothing", "B  nothing", "C  nothing"]

@@ -17,8 +17,8 @@ from sadik.study.timeline import data_of
 SCENARIOS = sorted((Path(__file__).resolve().parents[3] / "docs/scenarios").glob("*.txt"))
 
 
-def recorded(story: str) -> History:
-    play(parse(story), history := History())
+def recorded(text: str) -> History:
+    play(parse(text), history := History())
     return decode_lines(encode_run(history).splitlines(keepends=True))
 
 
@@ -28,13 +28,13 @@ def test_each_shipped_scenario_has_a_page_with_only_its_own_names(path):
     history = recorded(path.read_text())
     known = {*history.setup.nodes, *history.setup.clients}
     assert {name for message in history.messages for name in (message.sender, message.receiver)} <= known
-    assert {one.node for one in [*history.operations, *history.holdings]} <= known
-    assert not [one.text for one in [*history.messages, *history.holdings] if "?:" in one.text]
+    assert {record.node for record in [*history.operations, *history.holdings]} <= known
+    assert not [record.text for record in [*history.messages, *history.holdings] if "?:" in record.text]
     assert data_of(history)["title"] in " ".join(path.read_text().replace("#", "").split())
     assert not judge(of_run(history))[0].broken
 
 
-def test_commands_become_operations_and_only_plain_ones_are_judged():
+def test_commands_become_operations_and_only_simple_ones_are_checked():
     commands = [
         *("MSET a 1 b 2", "MGET a none", 'SADIK.PUT c "" 3', "SADIK.GET c", "SADIK.DEL c CONTEXT", "del b"),
         *("PING", "GET", "SET d 4 NX", "MULTI", "GET e", "EXEC", "SELECT 1", "GET a", "FLUSHDB"),
@@ -58,7 +58,7 @@ def test_commands_become_operations_and_only_plain_ones_are_judged():
     ]
     assert history.operations[4].words == 'SADIK.PUT c "" 3'
     assert [flush.outcome for flush in history.flushes] == ["done"]
-    assert [one.word for one in judge(of_run(history))][-2:] == ["kept", "partly judged"]
+    assert [verdict.word for verdict in judge(of_run(history))][-2:] == ["kept", "partly judged"]
 
 
 def test_faults_have_their_times_and_a_wiped_node_holds_nothing():
@@ -73,7 +73,7 @@ def test_faults_have_their_times_and_a_wiped_node_holds_nothing():
     assert [round(fault.end_ms - fault.start_ms) for fault in history.faults[:3]] == [10, 20, 20]
     assert [fault.end_ms < 0 for fault in history.faults[3:]] == [False, False, True, True]
     assert [operation.outcome for operation in history.operations] == ["done", "refused"]
-    assert [one.values for one in history.holdings if one.node == "C"][:2] == [(b"v",), ()]
+    assert [holding.values for holding in history.holdings if holding.node == "C"][:2] == [(b"v",), ()]
 
 
 def test_the_first_node_is_at_the_first_site_whatever_the_order_of_the_nodes():
