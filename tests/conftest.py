@@ -119,7 +119,10 @@ def cap_examples(items: list[pytest.Function]) -> None:
 
 @pytest.fixture
 def spread_owners(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first primary owns each exact partition, as with several sites. So each node owns some."""
+    """Make the first primary lead each strongly consistent partition, as with several sites.
+
+    Every node then leads some partitions.
+    """
     monkeypatch.setattr(
         "sadik.features.consistent.preferred_leaders.with_common_leaders", lambda rows, nodes, bucket: rows
     )

@@ -1,9 +1,9 @@
-"""Examples of the manual, run as a reader types them.
+"""Runs the manual's examples as a reader would type them.
 
-A page's ``python`` blocks are run by doctest and its ``console`` blocks by bash, in order, beside a demo
-cluster of three nodes. In a ``console`` block ``$`` begins a command, and what stands below is its output;
-``...`` stands for anything. A reader who looks at something that takes a moment looks again, and so do the
-tests. Pages show the demo's default ports, and 12345 as the process id of n3.
+A page's ``python`` blocks are run by doctest and its ``console`` blocks by bash, in order, against a demo
+cluster of three nodes. In a ``console`` block ``$`` begins a command, and the lines below are its output;
+``...`` matches anything. Read-only commands are retried until their output matches, as a reader would do.
+Pages show the demo's default ports, and 12345 as the process id of n3.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ BLOCK: Final = re.compile(
 )
 FIRST_PORT: Final = 7379
 PORTS: Final = 40
-"""Of the demo's three nodes, and of one that a page adds."""
+"""Ports for the demo's three nodes, and for one that a page adds."""
 PID: Final = "12345"
 TIMEOUT_S: Final = 60
-LOOKS: Final = re.compile(
+READ_ONLY: Final = re.compile(
     r"sadik (explain|hints|members|moves|ring|status)|redis-cli -p \d+ get |curl -s http"
 )
 """Commands that change nothing."""
-PATIENCE_S: Final = 20
+RETRY_TIMEOUT_S: Final = 20
 TYPING_S: Final = 1
 
 
@@ -75,7 +75,7 @@ class Shell:
         return self.until(end)
 
     def until(self, end: str) -> str:
-        """What is written before ``end``."""
+        """Read the output up to ``end``."""
         assert self.process.stdout is not None
         text = ""
         while end not in text:
@@ -148,7 +148,7 @@ def _shifted(text: str, first: int, shift: int) -> str:
 
 
 def run_page(page: Path, directory: Path) -> list[str]:
-    """Run all examples of a page; what went otherwise than it says."""
+    """Run all examples of a page, and return the differences from what it shows."""
     (directory / "docs").symlink_to(ROOT / "docs")
     world = World(directory)
     findings: list[str] = []
@@ -171,11 +171,11 @@ def run_page(page: Path, directory: Path) -> list[str]:
 
 
 def run_python(text: str, names: dict[str, object]) -> list[str]:
-    """Run a doctest; ``names`` are what earlier blocks have defined, and get what this one does."""
+    """Run a doctest. ``names`` has the globals of earlier blocks, and is updated with those of this one."""
     example = doctest.DocTestParser().get_doctest(text, names, "example", None, 0)
     assert example.examples, f"nothing to run in {text!r}"
     findings: list[str] = []
-    # A reader sees warnings of other libraries, and goes on.
+    # Warnings of other libraries do not stop a reader, so they are not errors here.
     with warnings.catch_warnings(action="default"):
         doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(
             example, out=findings.append, clear_globs=False
@@ -185,15 +185,15 @@ def run_python(text: str, names: dict[str, object]) -> list[str]:
 
 
 def run_console(text: str, world: World) -> list[str]:
-    """Run the commands of a session, each compared with what stands below it."""
+    """Run the commands of a session, and compare each with its expected output."""
     findings = []
     for command, expected in commands(text):
         found = world.shown(world.shell.run(world.typed(command)))
         if command.startswith("kill "):
             # The process dies while a reader types the next command.
             time.sleep(TYPING_S)
-        patient_until = time.monotonic() + PATIENCE_S
-        while not matches(expected, found) and LOOKS.match(command) and time.monotonic() < patient_until:
+        deadline = time.monotonic() + RETRY_TIMEOUT_S
+        while not matches(expected, found) and READ_ONLY.match(command) and time.monotonic() < deadline:
             time.sleep(0.2)
             found = world.shown(world.shell.run(world.typed(command)))
         if not matches(expected, found):
@@ -214,6 +214,6 @@ def commands(text: str) -> list[tuple[str, str]]:
 
 
 def matches(expected: str, found: str) -> bool:
-    """Compare outputs, however many blanks are between words: columns are as wide as their ports."""
+    """Compare outputs, ignoring the amount of whitespace, because column widths depend on the ports."""
     pattern = re.escape(" ".join(expected.split())).replace(r"\ \.\.\.", ".*?").replace(r"\.\.\.", ".*?")
     return re.fullmatch(pattern, " ".join(found.split())) is not None

@@ -1,4 +1,4 @@
-"""When links come up, break and are given up: in virtual time, on a network that the test cuts."""
+"""How links come up, break and are closed, in virtual time on a network that the test can cut."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ STEP_MS = 0.1
 
 
 def test_cut_between_two_leaves_the_third_linked_with_both() -> None:
-    """Partial splits are common and must not spread."""
+    """Partial network partitions are common, and must not spread."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b, c = await pair(world, "a", "b", "c")
@@ -46,8 +46,9 @@ def test_cut_between_two_leaves_the_third_linked_with_both() -> None:
     run(scenario)
 
 
-def test_resting_link_goes_with_the_silent_data_link() -> None:
-    """Its sender learns at once that the node cannot be reached, as if there had been signs of life."""
+def test_idle_bulk_link_closes_with_the_silent_data_link() -> None:
+    """A bulk sender then learns at once that the node is unreachable, although its own link has no
+    heartbeats."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
@@ -60,7 +61,7 @@ def test_resting_link_goes_with_the_silent_data_link() -> None:
     run(scenario)
 
 
-def test_resting_link_the_other_side_has_lost_makes_room() -> None:
+def test_idle_bulk_link_that_the_peer_has_lost_is_replaced() -> None:
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         hold_back(a, b, BULK)
@@ -71,8 +72,9 @@ def test_resting_link_the_other_side_has_lost_makes_room() -> None:
     run(scenario)
 
 
-def test_new_data_link_tries_the_resting_one() -> None:
-    """Only one side may know where the other one is: here b, which has lost its bulk link, waits for a."""
+def test_new_data_link_probes_the_idle_bulk_link() -> None:
+    """Only one side may know the other's address. Here b has lost its bulk link, and must wait for a to
+    dial."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
@@ -89,8 +91,9 @@ def test_new_data_link_tries_the_resting_one() -> None:
     run(scenario)
 
 
-def test_lost_link_is_dialled_again_with_growing_pauses() -> None:
-    """At once, as most losses are short; then seldom, as a machine that is gone needs no help."""
+def test_lost_link_is_redialled_with_backoff() -> None:
+    """The first retry is immediate, because most losses are brief. Later ones are rare, as the machine may be
+    gone."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -116,8 +119,8 @@ def test_lost_link_is_dialled_again_with_growing_pauses() -> None:
     run(scenario)
 
 
-def test_link_that_never_lasts_is_dialled_seldom() -> None:
-    """The other side lets us in and throws us out: that is no success to begin anew from."""
+def test_link_that_closes_at_once_does_not_reset_the_backoff() -> None:
+    """The peer accepts each connection and then closes it, which does not count as a success."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
@@ -129,7 +132,7 @@ def test_link_that_never_lasts_is_dialled_seldom() -> None:
     run(scenario)
 
 
-def test_attempts_that_fail_alike_are_not_logged_each(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_dial_failures_are_not_each_logged(caplog: pytest.LogCaptureFixture) -> None:
     """A node that is down for a night must not fill the others' disks."""
 
     async def scenario(world: SimulatedWorld) -> None:
@@ -144,8 +147,10 @@ def test_attempts_that_fail_alike_are_not_logged_each(caplog: pytest.LogCaptureF
     assert "cannot be reached" in lines[0].getMessage()
 
 
-def test_node_that_starts_a_little_later_is_no_news(caplog: pytest.LogCaptureFixture) -> None:
-    """Nodes of a new cluster start one after another: only one that stays away is told."""
+def test_peer_that_starts_a_little_later_is_not_logged_as_unreachable(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The nodes of a new cluster start one after another, so only a lasting absence is logged."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a = await world.node("a")
@@ -158,8 +163,9 @@ def test_node_that_starts_a_little_later_is_no_news(caplog: pytest.LogCaptureFix
     run(scenario)
 
 
-def test_link_the_other_side_has_lost_already_makes_room() -> None:
-    """The greater id lost it and dials; here it only went quiet. Waiting for the timeout would cost time."""
+def test_link_that_the_peer_has_already_lost_is_replaced() -> None:
+    """The node with the greater id has lost the link and redials. The other must not wait for its own
+    timeout."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -167,7 +173,7 @@ def test_link_the_other_side_has_lost_already_makes_room() -> None:
         b.transport._timeout_ns //= 2
         await world.until(lambda: not b.transport.is_up(a.name))
         assert a.transport.is_up(b.name)
-        # The goodbye, and the answer to what a still writes into the dead connection, are held back.
+        # Hold back the close, and the reset in response to what a still writes to the dead connection.
         for end in world.network.ends():
             silence(end)
         world.network.heal()
@@ -177,57 +183,57 @@ def test_link_the_other_side_has_lost_already_makes_room() -> None:
     run(scenario)
 
 
-def test_link_of_an_earlier_run_is_closed_on_every_lane() -> None:
-    """Its frames and its peer's memory of requests are gone; only the kernel has not said so yet."""
+def test_links_of_a_previous_process_are_closed_on_every_lane() -> None:
+    """The old process's frames and pending requests are gone, but the kernel has not reported that yet."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         b.transport._server.close()
-        again = await world.node(identity("b", actor=99), listen=b.address)
-        again.transport.introduce(a.address)
-        await world.until(lambda: one_link(a, again, DATA))
+        restarted = await world.node(identity("b", actor=99), listen=b.address)
+        restarted.transport.introduce(a.address)
+        await world.until(lambda: one_link(a, restarted, DATA))
         assert "replaced by a newer link" in a.recorder.downs()
-        await world.until(lambda: one_link(a, again, BULK))
+        await world.until(lambda: one_link(a, restarted, BULK))
         assert {link.identity.actor for lane in LANES for link in a.transport._up[lane].values()} == {99}
 
     run(scenario)
 
 
-def test_introduction_may_be_taken_over_while_it_succeeds() -> None:
-    """Who hears that the old link is down may connect at once, in the middle of the new one's coming up."""
+def test_connect_may_replace_an_introduction_while_it_succeeds() -> None:
+    """The handler of the old link's down event may connect at once, while the new link is coming up."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
         b.transport.introduce(a.address)
         await world.until(lambda: one_link(a, b, DATA))
         b.transport._server.close()
-        again = await world.node(identity("b", actor=99), listen=b.address)
-        a.recorder.on_link_down = lambda peer, reason: a.knows(again)
+        restarted = await world.node(identity("b", actor=99), listen=b.address)
+        a.recorder.on_link_down = lambda peer, reason: a.knows(restarted)
         hold_back(a, b, DATA)
         b.transport.close_all()
-        a.transport.introduce(again.address)
+        a.transport.introduce(restarted.address)
         await pass_ms(2000)
-        assert one_link(a, again, DATA)
-        assert one_link(a, again, BULK)
+        assert one_link(a, restarted, DATA)
+        assert one_link(a, restarted, BULK)
 
     run(scenario)
 
 
-def test_down_is_told_before_up_when_a_forgotten_node_comes_back_at_once() -> None:
-    """Else the last word about a node that is up would be that it is down."""
+def test_down_event_precedes_up_event_when_a_forgotten_node_returns_at_once() -> None:
+    """Otherwise the last event of a node that is up would say that it is down."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         a.transport.forget(b.name)
-        # The goodbye is held back, the new handshake is not.
-        kept = world.network.ends()
-        for end in kept:
+        # The close is held back, but the new handshake is not.
+        held_ends = world.network.ends()
+        for end in held_ends:
             end.pause_reading()
         a.knows(b)
         b.transport._up[DATA].clear()
         b.transport._up[BULK].clear()
         await world.until(lambda: a.transport.is_up(b.name))
-        for end in kept:
+        for end in held_ends:
             end.resume_reading()
         await pass_ms(1000)
         assert [event[0] for event in a.recorder.events if event[0] != "bulk down"] == ["up", "down", "up"]
@@ -236,8 +242,8 @@ def test_down_is_told_before_up_when_a_forgotten_node_comes_back_at_once() -> No
     run(scenario)
 
 
-def test_what_does_not_get_sent_at_the_stop_is_given_up() -> None:
-    """A node that stops does not wait for ever for a peer that is not there."""
+def test_stop_discards_unsent_data_after_the_timeout() -> None:
+    """A stopping node does not wait forever for an unreachable peer."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -254,8 +260,8 @@ def test_what_does_not_get_sent_at_the_stop_is_given_up() -> None:
     run(scenario)
 
 
-def test_nodes_linked_at_once_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a secret, anyone may come under ever new names."""
+def test_number_of_linked_nodes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a secret, anyone can connect under any number of names."""
     monkeypatch.setattr(links, "NODES_MAX", 3)
 
     async def scenario(world: SimulatedWorld) -> None:
@@ -269,7 +275,7 @@ def test_nodes_linked_at_once_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     run(scenario)
 
 
-def test_counters_of_names_that_came_and_went_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_link_counters_of_departed_nodes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "NODES_MAX", 3)
 
     async def scenario(world: SimulatedWorld) -> None:
@@ -285,8 +291,8 @@ def test_counters_of_names_that_came_and_went_are_bounded(monkeypatch: pytest.Mo
     run(scenario)
 
 
-def test_broken_link_is_made_again_by_the_smaller_id() -> None:
-    """The other side waits its grace time: else both would dial at the same moment, each time."""
+def test_broken_link_is_redialled_by_the_node_with_the_smaller_id() -> None:
+    """The other node waits for a grace period. Otherwise both would always dial at the same moment."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
@@ -303,8 +309,8 @@ def test_broken_link_is_made_again_by_the_smaller_id() -> None:
     run(scenario)
 
 
-def test_of_two_attempts_at_once_the_smaller_ids_is_the_link() -> None:
-    """Both have greeted before either is answered; without another attempt one of them holds."""
+def test_the_smaller_id_wins_when_both_nodes_dial_at_once() -> None:
+    """Both send HELLO before either is answered. One of the two connections survives, without a retry."""
 
     async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
@@ -322,17 +328,17 @@ def test_of_two_attempts_at_once_the_smaller_ids_is_the_link() -> None:
 
 
 def delays(choices: list[int]) -> Callable[[], float]:
-    """Delays of so many steps for the first packets, and of one step for all later ones."""
+    """Delay the first packets by ``choices`` steps each, and all later ones by one step."""
     drawn = iter(choices)
     return lambda: next(drawn, 1) * STEP_MS / 1000
 
 
 @given(choices=st.lists(st.integers(0, 7), max_size=150), ahead=st.integers(0, 6), first=st.booleans())
 @settings(max_examples=150)
-def test_one_of_two_attempts_at_once_is_given_up_before_it_is_a_link(
+def test_one_of_two_simultaneous_dials_is_dropped_before_it_becomes_a_link(
     choices: list[int], ahead: int, first: bool
 ) -> None:
-    """Two links that replace each other would cost the requests on the first one."""
+    """If one link replaced the other, the requests on the first would be lost."""
 
     async def scenario(world: SimulatedWorld) -> None:
         world.network.delay = delays(choices)
@@ -340,7 +346,7 @@ def test_one_of_two_attempts_at_once_is_given_up_before_it_is_a_link(
         for node, other in (nodes, nodes[::-1]) if first else (nodes[::-1], nodes):
             node.knows(other)
             for dial in node.transport._dials.values():
-                # As if the greater id's grace time were over just now.
+                # As if the grace period of the greater id had just ended.
                 dial.due_ns = 0
             node.transport.tick()
             await pass_ms(ahead * STEP_MS)
@@ -360,10 +366,10 @@ def test_one_of_two_attempts_at_once_is_given_up_before_it_is_a_link(
     pause=st.integers(0, 5),
 )
 @settings(max_examples=150)
-def test_crossing_attempts_end_in_the_same_link_on_both_sides(
+def test_crossing_dials_converge_on_one_link(
     choices: list[int], introduced: tuple[bool, bool], known: tuple[bool, bool], pause: int
 ) -> None:
-    """Whatever overtakes what: both hold the ends of one connection, and it stays."""
+    """Under any packet order, both nodes end up with the same connection, and it stays open."""
 
     async def scenario(world: SimulatedWorld) -> None:
         world.network.delay = delays(choices)
@@ -382,7 +388,7 @@ def test_crossing_attempts_end_in_the_same_link_on_both_sides(
         assert one_link(a, b, BULK)
         counts = [link.reconnects for node in (a, b) for link in node.transport.statistics()]
         await pass_ms(4000)
-        # Nobody goes on dialling.
+        # Neither node keeps dialling.
         assert counts == [link.reconnects for node in (a, b) for link in node.transport.statistics()]
         assert max(counts) <= 2
         for node in (a, b):
@@ -393,19 +399,19 @@ def test_crossing_attempts_end_in_the_same_link_on_both_sides(
 
 
 @given(
-    story=st.lists(
+    steps=st.lists(
         st.tuples(st.sampled_from(["cut", "one way", "heal", "run", "restart"]), st.integers(0, 2)),
         max_size=12,
     ),
     choices=st.lists(st.integers(0, 7), max_size=100),
 )
 @settings(max_examples=60)
-def test_three_nodes_are_linked_again_after_any_story(
-    story: list[tuple[str, int]], choices: list[int]
+def test_three_nodes_reconnect_after_any_sequence_of_faults(
+    steps: list[tuple[str, int]], choices: list[int]
 ) -> None:
-    """Healed: every pair has one link a lane, known alike to both, within a few back-offs."""
+    """After healing, each pair agrees on one link per lane within a few backoff periods."""
 
-    async def run_story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         world.network.delay = delays(choices)
         nodes = [await world.node(name) for name in "abc"]
         runs = 1
@@ -417,30 +423,30 @@ def test_three_nodes_are_linked_again_after_any_story(
                         node.knows(other)
 
         introduce_all()
-        for action, which in story:
-            one, other = nodes[which], nodes[(which + 1) % 3]
+        for action, which in steps:
+            target, other = nodes[which], nodes[(which + 1) % 3]
             match action:
                 case "cut":
-                    world.network.cut(one.name, other.name)
+                    world.network.cut(target.name, other.name)
                 case "one way":
-                    world.network.cut_one_way(one.name, other.name)
+                    world.network.cut_one_way(target.name, other.name)
                 case "heal":
                     world.network.heal()
                 case "restart":
                     runs += 1
-                    # The next run starts while the links of this one still close.
-                    one.transport._server.close()
-                    one.transport.close_all()
-                    who = identity(one.name, actor=1000 + runs)
-                    nodes[which] = await world.node(who, listen=one.address)
+                    # The new process starts while the old one's links are still closing.
+                    target.transport._server.close()
+                    target.transport.close_all()
+                    who = identity(target.name, actor=1000 + runs)
+                    nodes[which] = await world.node(who, listen=target.address)
                     introduce_all()
             await pass_ms(700)
         world.network.heal()
         await pass_ms(3 * TIMEOUT_MS + 3 * links.PAUSES.longest_ms)
-        for index, one in enumerate(nodes):
+        for index, target in enumerate(nodes):
             for other in nodes[index + 1 :]:
-                assert one_link(one, other, DATA), (one.name, other.name)
-                assert one_link(one, other, BULK), (one.name, other.name)
+                assert one_link(target, other, DATA), (target.name, other.name)
+                assert one_link(target, other, BULK), (target.name, other.name)
         for node in nodes:
             state = {}
             for event in node.recorder.events:
@@ -449,4 +455,4 @@ def test_three_nodes_are_linked_again_after_any_story(
                     state[event[1]] = event[0]
             assert list(state.values()) == ["up", "up"]
 
-    run(run_story)
+    run(scenario)

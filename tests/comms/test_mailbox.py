@@ -1,4 +1,4 @@
-"""The messages of a turn are handed out together, and their answers leave together."""
+"""The messages of one turn are delivered together, and their replies are sent together."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from sadik.comms.messages import DATA, LANES
 from sadik.kernels import frames
 
 
-class Post:
-    """An outbox with a link to the node "b", and a delivery."""
+class Mailbox:
+    """An outbox with a link to node "b", and a message delivery."""
 
     def __init__(self, queued=0):
         self.soon, self.written, self.singly = [], [], []
@@ -34,11 +34,11 @@ class Post:
         self.delivery.handlers[kind] = handler
 
     def frames(self):
-        return [[one.request for one in frames.Reader(1000).feed(data)] for data in self.written]
+        return [[frame.request for frame in frames.Reader(1000).feed(data)] for data in self.written]
 
 
-def test_answers_to_all_kinds_leave_as_one_frame_even_if_a_handler_fails(caplog) -> None:
-    post = Post()
+def test_replies_to_all_kinds_share_one_frame_even_if_a_handler_fails(caplog) -> None:
+    post = Mailbox()
 
     def answer(messages):
         for node, frame in messages:
@@ -56,8 +56,8 @@ def test_answers_to_all_kinds_leave_as_one_frame_even_if_a_handler_fails(caplog)
     assert "the handler of messages of kind 17 failed" in caplog.text
 
 
-def test_a_flush_leaves_its_messages_to_a_delivery_that_is_due() -> None:
-    post = Post()
+def test_a_flush_defers_its_messages_to_a_pending_delivery() -> None:
+    post = Mailbox()
     post.handle(16, lambda messages: post.outbox.send("b", 144, 2, (b"",)))
     post.delivery.inbox.put("b", DATA, [frames.Frame(16, 2, b"")])
     post.outbox.hold()
@@ -68,8 +68,8 @@ def test_a_flush_leaves_its_messages_to_a_delivery_that_is_due() -> None:
     assert post.frames() == [[1, 2]]
 
 
-def test_a_full_queue_takes_no_message() -> None:
-    post = Post(queued=60)
+def test_a_full_queue_refuses_messages() -> None:
+    post = Mailbox(queued=60)
     assert not post.outbox.send("b", 16, 1, (bytes(41),))
     assert post.outbox.send("b", 16, 2, (bytes(40),))
     assert not post.outbox.send("nobody", 16, 3, (b"",))
@@ -77,7 +77,7 @@ def test_a_full_queue_takes_no_message() -> None:
 
 
 def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() -> None:
-    post = Post()
+    post = Mailbox()
 
     def send(request):
         post.outbox.hold()
@@ -87,7 +87,7 @@ def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() ->
     post.soon.append(lambda: send(2))
     post.outbox.postpone(post.soon.append)
     send(1)
-    # A second wish does not move the end of the wait, or steady input could hold messages for ever.
+    # A second postponement does not extend the wait, or steady input could delay messages forever.
     post.soon.append(lambda: send(3))
     post.outbox.postpone(post.soon.append)
     assert post.frames() == []
@@ -97,7 +97,7 @@ def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() ->
 
 
 def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> None:
-    post, steps = Post(), []
+    post, steps = Mailbox(), []
 
     def follow():
         post.outbox.send("b", 17, 2, (b"",))
@@ -119,7 +119,7 @@ def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> No
 
 
 def test_a_failure_among_lone_messages_drops_no_later_step() -> None:
-    post, done = Post(), []
+    post, done = Mailbox(), []
 
     def answer(messages):
         post.delivery.after_messages(lambda: 1 / 0)

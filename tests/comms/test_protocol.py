@@ -1,4 +1,4 @@
-"""``docs/inside/protocol.md`` says what is on the wire: its bytes and its table are those of the code."""
+"""The bytes, table and limits in ``docs/inside/protocol.md`` match the code."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ N2 = Identity("sadik", CLUSTER_ID, NodeId("n2"), 0x3333333333333333, 0x444444444
 KEYS = keys_of(b"0123456789abcdef")
 
 
-class Fixed:
-    """Draws one byte again and again."""
+class FixedEntropy:
+    """Returns the same byte every time."""
 
     def __init__(self, byte: int) -> None:
         self.byte = byte
@@ -51,17 +51,17 @@ class Fixed:
 
 
 def example(title: str) -> bytes:
-    """Bytes of an example of the document."""
+    """The bytes of an example in the document."""
     block = TEXT.split("## Examples")[1].split("```")[1]
     found = re.search(rf"^{re.escape(title)}.*\n((?:[0-9a-f]+\n)+)", block, re.MULTILINE)
     assert found, title
     return bytes.fromhex(found[1].replace("\n", ""))
 
 
-def test_handshake_is_that_of_the_document() -> None:
-    """A node that is a version older or newer must shake hands with this one."""
-    dialled = InboundHandshake(N1, KEYS, Fixed(0xAA))
-    dialling = OutboundHandshake(N2, KEYS, Fixed(0xBB), lane=DATA, wanted="n1")
+def test_handshake_matches_the_document() -> None:
+    """A node that is one version older or newer must complete a handshake with this one."""
+    dialled = InboundHandshake(N1, KEYS, FixedEntropy(0xAA))
+    dialling = OutboundHandshake(N2, KEYS, FixedEntropy(0xBB), lane=DATA, wanted="n1")
     assert (example("key"),) == KEYS
     assert dialled.challenge() == example("CHALLENGE")
     assert dialling.on_challenge(only_frame(example("CHALLENGE"))) == example("HELLO")
@@ -71,15 +71,15 @@ def test_handshake_is_that_of_the_document() -> None:
 
 
 def test_hello_of_earlier_versions_has_no_second_proof() -> None:
-    """What an earlier version sends is the same array without its last field."""
-    dialled = InboundHandshake(N1, KEYS, Fixed(0xAA))
+    """An earlier version sends the same array without its last field."""
+    dialled = InboundHandshake(N1, KEYS, FixedEntropy(0xAA))
     dialled.challenge()
     fields = msgspec.msgpack.decode(only_frame(example("HELLO")).payload)
     hello = msgspec.msgpack.encode(fields[:9])
     assert dialled.on_hello(Frame(Kind.HELLO, 0, hello)) == GreetedPeer(N2, DATA, "n1")
 
 
-def test_other_frames_are_those_of_the_document() -> None:
+def test_other_frames_match_the_document() -> None:
     assert refuse(Refuse(LINKED, "no", "n1")) == example("REFUSE")
     assert frames.encode(Kind.PING, 1, ()) == example("PING")
     assert frames.encode(Kind.PONG, 1, ()) == example("PONG")
@@ -97,8 +97,8 @@ def test_table_names_every_kind() -> None:
     assert [(int(number), name) for number, name in rows] == [(kind.value, kind.name) for kind in Kind]
 
 
-def test_kinds_leave_room_for_their_replies() -> None:
-    """A reply is the kind with one bit more, and no reply may look like a link's own frame."""
+def test_kinds_do_not_collide_with_reply_kinds() -> None:
+    """A reply's kind is the request's with the REPLY bit set. No reply may look like a link control frame."""
     assert all(0 < kind < REPLY for kind in Kind)
     assert {kind for kind in Kind if kind <= frames.CONTROL_KINDS_MAX} == {
         *(Kind.CHALLENGE, Kind.HELLO, Kind.WELCOME, Kind.REFUSE, Kind.PING, Kind.PONG, Kind.COMPRESSED)
@@ -117,9 +117,9 @@ def test_kinds_leave_room_for_their_replies() -> None:
         (frames.JOINED_BYTES_MAX, "at most {} bytes then"),
     ],
 )
-def test_numbers_are_those_of_the_document(number: int, words: str) -> None:
+def test_limits_match_the_document(number: int, words: str) -> None:
     assert words.format(number) in " ".join(TEXT.split())
 
 
-def test_kernel_and_protocol_have_one_version() -> None:
+def test_kernel_and_protocol_have_the_same_version() -> None:
     assert frames.VERSION == PROTOCOL_VERSION

@@ -1,4 +1,4 @@
-"""A node is silent only while it owes an answer, and its usual answer time is no silence."""
+"""A node counts as silent only while it owes a reply, and only beyond its usual response time."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_slow_link_adds_its_round_trip():
     assert silence.is_silent(1530 * MS)
 
 
-def test_one_pause_does_not_hide_the_next_but_a_link_that_stays_slow_is_learnt():
+def test_rtt_estimate_ignores_isolated_pauses_but_follows_a_lasting_slowdown():
     assert measured(1, 300, 1, 300)[0].usual_ns == MS
     assert measured(1, 300, 300)[0].usual_ns > 300 * MS
 
@@ -55,5 +55,5 @@ def overdue_after_ms(*samples_ms):
 
 def test_a_node_on_a_busy_machine_gets_more_time_and_one_on_a_quiet_machine_does_not():
     assert overdue_after_ms(*[1, 2] * 20) < 110
-    # These are round trips at the peak load, beside processes that spin.
+    # These RTTs occur at peak load, with other processes spinning on the CPU.
     assert 400 < overdue_after_ms(*[14, 11, 22, 1, 19, 26, 6] * 5) < 620

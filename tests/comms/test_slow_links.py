@@ -26,15 +26,15 @@ def test_a_handshake_may_take_several_slow_round_trips(
         world.network.delay = lambda: ROUND_TRIP_S / 2
         # TCP accepts a connection a round trip later than the simulated network does.
         protocol = TlsStream if has_tls else PeerConnection
-        made, loop = protocol.connection_made, asyncio.get_running_loop()
+        connection_made, loop = protocol.connection_made, asyncio.get_running_loop()
 
-        def made_later(wire: asyncio.BaseProtocol, transport: asyncio.BaseTransport) -> None:
+        def connection_made_later(wire: asyncio.BaseProtocol, transport: asyncio.BaseTransport) -> None:
             is_accepted = transport.get_extra_info("sockname")[1] == b.address.port
-            loop.call_later(0.99 * ROUND_TRIP_S * is_accepted, made, wire, transport)
+            loop.call_later(0.99 * ROUND_TRIP_S * is_accepted, connection_made, wire, transport)
 
         if has_tls:
             a.transport._certificates = b.transport._certificates = certificates_of_this_machine()
-        monkeypatch.setattr(protocol, "connection_made", made_later)
+        monkeypatch.setattr(protocol, "connection_made", connection_made_later)
         a.knows(b)
         await pass_ms(4100 * ROUND_TRIP_S)
         assert all(a.transport.is_up(b.name, lane) for lane in LANES)

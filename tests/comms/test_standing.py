@@ -14,7 +14,7 @@ from tests.network import run
 
 
 class Pair(PeerPair):
-    """Node a keeps node b told of a number. Node b raises the ``errors`` first."""
+    """Node a keeps node b informed of a number. Node b first raises the ``errors``."""
 
     def __init__(self):
         super().__init__()
@@ -49,84 +49,84 @@ async def stays(condition):
         assert condition()
 
 
-def tell(story):
+def run_scenario(scenario):
     async def main():
-        two = Pair()
-        await two.link()
-        await story(two)
-        two.standing.stop()
-        for part in (two.a, two.b, *two.transports):
+        pair = Pair()
+        await pair.link()
+        await scenario(pair)
+        pair.standing.stop()
+        for part in (pair.a, pair.b, *pair.transports):
             await part.stop()
 
     run(main())
 
 
 def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
-    async def scenario(two):
-        assert two.standing.is_announced
-        two.want(1, 2, 3, 3)
-        await two.standing.until_announced()
-        assert two.got == [1, 3]
-        await two.relink()
-        await two.standing.until_announced()
-        assert two.got == [1, 3, 3]
-        two.want(0)
-        await two.standing.until_announced()
-        await two.relink()
-        await stays(lambda: two.got == [1, 3, 3, 0])
+    async def scenario(pair):
+        assert pair.standing.is_announced
+        pair.want(1, 2, 3, 3)
+        await pair.standing.until_announced()
+        assert pair.got == [1, 3]
+        await pair.relink()
+        await pair.standing.until_announced()
+        assert pair.got == [1, 3, 3]
+        pair.want(0)
+        await pair.standing.until_announced()
+        await pair.relink()
+        await stays(lambda: pair.got == [1, 3, 3, 0])
 
-    tell(scenario)
-
-
-def test_a_failed_call_is_repeated_after_a_pause():
-    async def scenario(two):
-        two.errors += [Overloaded("busy")] * 2
-        two.want(1)
-        await until(lambda: two.outcomes)
-        two.want(1)
-        assert (two.standing.is_announced, two.standing.is_calling) == (False, False)
-        await two.standing.until_announced()
-        assert two.outcomes == [(B, 1, Overloaded), (B, 1, Overloaded), (B, 1, NoneType)]
-
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_the_wait_for_a_node_that_fails_ends_after_the_time_of_one_call():
-    async def scenario(two):
-        two.errors += [Overloaded("busy")] * 100
-        two.want(1)
+def test_a_failed_call_is_retried_after_a_pause():
+    async def scenario(pair):
+        pair.errors += [Overloaded("busy")] * 2
+        pair.want(1)
+        await until(lambda: pair.outcomes)
+        pair.want(1)
+        assert (pair.standing.is_announced, pair.standing.is_calling) == (False, False)
+        await pair.standing.until_announced()
+        assert pair.outcomes == [(B, 1, Overloaded), (B, 1, Overloaded), (B, 1, NoneType)]
+
+    run_scenario(scenario)
+
+
+def test_waiting_for_a_failing_node_ends_after_one_call_timeout():
+    async def scenario(pair):
+        pair.errors += [Overloaded("busy")] * 100
+        pair.want(1)
         began_s = asyncio.get_running_loop().time()
-        await two.standing.until_announced()
+        await pair.standing.until_announced()
         assert 0.99 < asyncio.get_running_loop().time() - began_s < 1.1
-        two.standing.stop()
-        calls = len(two.got) + 1
-        await stays(lambda: len(two.got) <= calls)
+        pair.standing.stop()
+        calls = len(pair.got) + 1
+        await stays(lambda: len(pair.got) <= calls)
 
-    tell(scenario)
-
-
-def test_an_earlier_version_is_asked_once_on_each_link():
-    async def scenario(two):
-        two.errors.append(InvalidRequest("there is no such request here"))
-        two.want(1)
-        await two.standing.until_announced()
-        two.want(2)
-        await stays(lambda: two.got == [1])
-        await two.relink()
-        await two.standing.until_announced()
-        assert two.got == [1, 2]
-
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_a_node_that_has_forgotten_gets_the_same_request_again():
-    async def scenario(two):
-        two.want(1)
-        await two.standing.until_announced()
-        two.standing.reset(B)
-        await stays(lambda: two.got == [1])
-        two.want(1)
-        await two.standing.until_announced()
-        assert two.got == [1, 1]
+def test_a_node_of_an_earlier_version_is_called_once_per_link():
+    async def scenario(pair):
+        pair.errors.append(InvalidRequest("there is no such request here"))
+        pair.want(1)
+        await pair.standing.until_announced()
+        pair.want(2)
+        await stays(lambda: pair.got == [1])
+        await pair.relink()
+        await pair.standing.until_announced()
+        assert pair.got == [1, 2]
 
-    tell(scenario)
+    run_scenario(scenario)
+
+
+def test_reset_makes_the_next_refresh_resend_the_same_request():
+    async def scenario(pair):
+        pair.want(1)
+        await pair.standing.until_announced()
+        pair.standing.reset(B)
+        await stays(lambda: pair.got == [1])
+        pair.want(1)
+        await pair.standing.until_announced()
+        assert pair.got == [1, 1]
+
+    run_scenario(scenario)

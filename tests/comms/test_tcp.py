@@ -1,4 +1,4 @@
-"""What is particular to links over TCP; ``test_transport.py`` asks of them what it asks of any."""
+"""Behaviour specific to TCP links. ``test_transport.py`` has the tests that apply to every transport."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from sadik.settings import Address
 from tests.comms.worlds import Stranger, World
 
 
-def test_stop_does_not_wait_for_ever_for_who_reads_nothing() -> None:
-    """A peer that has stood still must not keep a node from its end."""
+def test_stop_does_not_wait_forever_for_a_peer_that_reads_nothing() -> None:
+    """A hung peer must not keep a node from stopping."""
 
     async def scenario() -> None:
         world = World()
@@ -34,16 +34,17 @@ def test_stop_does_not_wait_for_ever_for_who_reads_nothing() -> None:
     asyncio.run(scenario())
 
 
-def test_address_that_is_none_fails_like_one_where_nobody_is() -> None:
-    """It comes from another node's record, and must not end the dialling of others. The name is too long to
-    be asked for anywhere.
+def test_invalid_address_fails_like_a_refused_connection() -> None:
+    """It comes from another node's record, and must not stop the dialling of other nodes.
+
+    The name is too long for any DNS query to be sent.
     """
 
     async def scenario() -> None:
         world = World()
         node, other = await world.node("one"), await world.node("other")
         with socket.socket() as taken:
-            # Bound and not listening: whoever connects is refused.
+            # Bound but not listening, so connections are refused.
             taken.bind(("127.0.0.1", 0))
             node.transport.connect(NodeId("two"), Address("127.0.0.1", taken.getsockname()[1]))
             node.transport.connect(NodeId("three"), Address("x" * 64 + ".invalid", 1))
@@ -55,8 +56,8 @@ def test_address_that_is_none_fails_like_one_where_nobody_is() -> None:
     asyncio.run(scenario())
 
 
-def test_node_is_linked_by_name_whatever_other_names_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The name server takes longer than an attempt to connect, and never answers for a dead member."""
+def test_hanging_dns_lookups_do_not_block_the_link_to_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The name server is slower than the connect timeout, and never answers for a dead member."""
     answers, end = threading.Event(), threading.Event()
     asked = []
 

@@ -1,4 +1,4 @@
-"""What a transport promises, on each of them: the same tests over TCP and in memory."""
+"""The guarantees of a transport. The same tests run over TCP, over TLS and in memory."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from tests import network
 from tests.certificates import certificates_of_this_machine
 from tests.comms.worlds import PAYLOAD_BYTES_MAX, Node, SimulatedWorld, World, identity
 
-Story = Callable[[World], Awaitable[None]]
-Run = Callable[[Story], None]
+Scenario = Callable[[World], Awaitable[None]]
+Run = Callable[[Scenario], None]
 
 
 @pytest.fixture(params=["memory", "tcp", "tcp on uvloop", "tls", "tls on uvloop"])
@@ -25,28 +25,28 @@ def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Run:
     certificates = None
     if "tls" in request.param:
         certificates = certificates_of_this_machine()
-        # A busy machine may take longer for four handshakes than nodes wait for each other.
+        # On a busy machine, four handshakes may take longer than the default grace period.
         monkeypatch.setattr(links, "GRACE_MS", 4000)
 
-    async def in_world(story: Story) -> None:
+    async def in_world(scenario: Scenario) -> None:
         world = SimulatedWorld() if request.param == "memory" else World(certificates)
         try:
-            await story(world)
+            await scenario(world)
         finally:
             await world.close()
 
-    def runner(story: Story) -> None:
+    def runner(scenario: Scenario) -> None:
         if request.param == "memory":
-            network.run(in_world(story))
+            network.run(in_world(scenario))
         else:
-            (uvloop.run if "uvloop" in request.param else asyncio.run)(in_world(story))
+            (uvloop.run if "uvloop" in request.param else asyncio.run)(in_world(scenario))
 
     return runner
 
 
-def is_linked(one: Node, other: Node) -> bool:
+def is_linked(node: Node, other: Node) -> bool:
     return all(
-        one.transport.is_up(other.name, lane) and other.transport.is_up(one.name, lane) for lane in LANES
+        node.transport.is_up(other.name, lane) and other.transport.is_up(node.name, lane) for lane in LANES
     )
 
 
@@ -60,7 +60,7 @@ async def pair(world: World) -> tuple[Node, Node]:
 
 
 def test_frames_arrive_once_and_in_order_on_each_lane(run: Run) -> None:
-    """Client order within a connection, and the order of a batch's parts, rest on it."""
+    """The order of a client's commands, and of a batch's parts, depends on this."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
@@ -76,7 +76,7 @@ def test_frames_arrive_once_and_in_order_on_each_lane(run: Run) -> None:
     run(scenario)
 
 
-def test_messages_of_a_turn_leave_as_one_frame_a_link(run: Run) -> None:
+def test_messages_of_a_turn_share_one_frame_per_link(run: Run) -> None:
     """A frame costs both sides as much as many messages do."""
 
     async def scenario(world: World) -> None:
@@ -101,8 +101,8 @@ def test_messages_of_a_turn_leave_as_one_frame_a_link(run: Run) -> None:
     run(scenario)
 
 
-def test_whoever_holds_within_a_hold_leaves_the_frame_to_the_outer_one(run: Run) -> None:
-    """A handler of messages submits a batch: what both have for a node is still one frame."""
+def test_nested_holds_send_one_frame_at_the_outer_flush(run: Run) -> None:
+    """When a message handler submits a batch, the messages of both to one node still share a frame."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
@@ -135,7 +135,7 @@ def test_nothing_is_delivered_from_within_a_send(run: Run) -> None:
     run(scenario)
 
 
-def test_payload_of_any_allowed_length_passes(run: Run) -> None:
+def test_payload_of_any_allowed_length_is_delivered(run: Run) -> None:
     async def scenario(world: World) -> None:
         a, b = await pair(world)
         texts = [b"", b"x" * PAYLOAD_BYTES_MAX, b"y" * 100_000]
@@ -147,8 +147,8 @@ def test_payload_of_any_allowed_length_passes(run: Run) -> None:
     run(scenario)
 
 
-def test_what_is_too_long_for_a_link_is_not_sent(run: Run) -> None:
-    """The other side would take it for an attack, and end the link with everything else on it."""
+def test_oversized_payload_is_not_sent(run: Run) -> None:
+    """The peer would treat it as an attack and close the link, with all other messages on it."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
@@ -160,7 +160,7 @@ def test_what_is_too_long_for_a_link_is_not_sent(run: Run) -> None:
     run(scenario)
 
 
-def test_nothing_is_sent_to_who_is_not_linked(run: Run) -> None:
+def test_nothing_is_sent_to_an_unlinked_node(run: Run) -> None:
     async def scenario(world: World) -> None:
         a = await world.node("a")
         assert not a.transport.outbox.send(a.name, 16, 1, (b"",))
@@ -171,7 +171,7 @@ def test_nothing_is_sent_to_who_is_not_linked(run: Run) -> None:
     run(scenario)
 
 
-def test_events_tell_of_the_data_lane_once(run: Run) -> None:
+def test_up_and_down_events_are_reported_once_for_the_data_lane(run: Run) -> None:
     async def scenario(world: World) -> None:
         a, b = await pair(world)
         assert a.recorder.events == [("up", "b")]
@@ -184,7 +184,7 @@ def test_events_tell_of_the_data_lane_once(run: Run) -> None:
 
 
 def test_smaller_id_dials(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else both would, and half of the links would be made in vain."""
+    """Otherwise both would dial, and half of the connections would be wasted."""
     monkeypatch.setattr(links, "GRACE_MS", 60_000)
 
     async def scenario(world: World) -> None:
@@ -200,8 +200,8 @@ def test_smaller_id_dials(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario)
 
 
-def test_greater_id_dials_when_nothing_comes_up(run: Run) -> None:
-    """The smaller one may not know where the greater one is."""
+def test_greater_id_dials_if_no_link_comes_up(run: Run) -> None:
+    """The node with the smaller id may not know the other's address."""
 
     async def scenario(world: World) -> None:
         a, b = await world.node("a"), await world.node("b")
@@ -212,8 +212,9 @@ def test_greater_id_dials_when_nothing_comes_up(run: Run) -> None:
     run(scenario)
 
 
-def test_introduction_finds_out_who_is_there(run: Run) -> None:
-    """A seed is an address. Once its node is known the link is that node's, with both lanes."""
+def test_introduction_discovers_the_node_at_an_address(run: Run) -> None:
+    """A seed is only an address. Once its node is known, the link belongs to that node, which gets both
+    lanes."""
 
     async def scenario(world: World) -> None:
         a, b = await world.node("a"), await world.node("b")
@@ -229,8 +230,8 @@ def test_introduction_finds_out_who_is_there(run: Run) -> None:
     run(scenario)
 
 
-def test_introduction_to_a_linked_node_comes_to_an_end(run: Run) -> None:
-    """The seed has dialled us first: there is nothing left to introduce, and the link is left alone."""
+def test_introduction_to_a_linked_node_stops(run: Run) -> None:
+    """The seed has dialled first, so no introduction is needed, and the existing link stays."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
@@ -243,7 +244,7 @@ def test_introduction_to_a_linked_node_comes_to_an_end(run: Run) -> None:
     run(scenario)
 
 
-def test_introduction_to_oneself_comes_to_an_end(run: Run) -> None:
+def test_introduction_to_oneself_stops(run: Run) -> None:
     """One list of seeds for all nodes is the usual configuration."""
 
     async def scenario(world: World) -> None:
@@ -257,7 +258,7 @@ def test_introduction_to_oneself_comes_to_an_end(run: Run) -> None:
     run(scenario)
 
 
-def test_introduction_goes_on_until_somebody_is_there(run: Run) -> None:
+def test_introduction_retries_until_the_seed_is_up(run: Run) -> None:
     """Nodes of a cluster are started in any order."""
 
     async def scenario(world: World) -> None:
@@ -287,8 +288,8 @@ def test_forgotten_node_is_not_dialled_any_more(run: Run) -> None:
     run(scenario)
 
 
-def test_what_was_sent_before_the_stop_arrives(run: Run) -> None:
-    """The last replies of a node that is restarted in an orderly way."""
+def test_data_sent_before_a_stop_is_delivered(run: Run) -> None:
+    """This covers the last replies of a node that restarts gracefully."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
@@ -304,16 +305,16 @@ def test_what_was_sent_before_the_stop_arrives(run: Run) -> None:
 
 
 def test_restarted_node_is_linked_again(run: Run) -> None:
-    """A new run has another actor; both lanes must be its own."""
+    """The new process has a new actor, and both lanes must connect to it."""
 
     async def scenario(world: World) -> None:
         a, b = await pair(world)
         await b.transport.stop()
         await world.until(lambda: a.recorder.downs())
-        again = await world.node(identity("b", actor=99), listen=b.address)
-        await world.until(lambda: is_linked(a, again))
-        a.send(again, b"text")
-        await world.until(lambda: again.texts() == [b"text"])
+        restarted = await world.node(identity("b", actor=99), listen=b.address)
+        await world.until(lambda: is_linked(a, restarted))
+        a.send(restarted, b"text")
+        await world.until(lambda: restarted.texts() == [b"text"])
         assert [event[0] for event in a.recorder.events if event[0] != "bulk down"] == ["up", "down", "up"]
         assert [link.reconnects for link in a.transport.statistics()] == [1, 1]
 
@@ -325,14 +326,14 @@ def test_node_that_moved_is_found_at_its_new_address(run: Run) -> None:
         a, b = await pair(world)
         await b.transport.stop()
         await world.until(lambda: a.recorder.downs())
-        again = await world.node("b")
-        a.knows(again)
-        await world.until(lambda: is_linked(a, again))
+        moved = await world.node("b")
+        a.knows(moved)
+        await world.until(lambda: is_linked(a, moved))
 
     run(scenario)
 
 
-def test_crossing_attempts_leave_one_link_a_lane(run: Run) -> None:
+def test_crossing_dials_leave_one_link_per_lane(run: Run) -> None:
     """Both know only an address, and dial at once."""
 
     async def scenario(world: World) -> None:
@@ -362,10 +363,10 @@ STRANGERS = {
 
 
 @pytest.mark.parametrize("case", STRANGERS)
-def test_stranger_is_not_let_in_and_both_logs_say_why(
+def test_stranger_is_refused_and_both_logs_say_why(
     run: Run, case: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Two clusters meet by a wrong seed: neither may take the other one's nodes for its own."""
+    """A wrong seed makes two clusters meet. Neither may accept the other's nodes as members."""
     options, changes, reason = STRANGERS[case]
 
     async def scenario(world: World) -> None:
@@ -382,8 +383,8 @@ def test_stranger_is_not_let_in_and_both_logs_say_why(
     assert any("rejected this node" in line and reason in line for line in lines), lines
 
 
-def test_node_that_is_not_born_yet_is_let_in(run: Run) -> None:
-    """It does not know its cluster; what it may ask is for the layers above."""
+def test_new_node_without_a_cluster_is_accepted(run: Run) -> None:
+    """It does not know its cluster yet. The layers above decide which requests it may send."""
 
     async def scenario(world: World) -> None:
         a, b = await world.node("a"), await world.node(identity("b", cluster="", cluster_id=""))
@@ -394,7 +395,7 @@ def test_node_that_is_not_born_yet_is_let_in(run: Run) -> None:
 
 
 @pytest.mark.parametrize("dialling", ["a", "b"])
-def test_who_is_not_admitted_gets_no_link_whoever_dials(run: Run, dialling: str) -> None:
+def test_node_that_is_not_admitted_gets_no_link_whichever_side_dials(run: Run, dialling: str) -> None:
     async def scenario(world: World) -> None:
         a, b = await world.node("a"), await world.node("b")
         a.recorder.admission = lambda who: f"{who.node} has left" if who.node == "b" else ""
@@ -407,8 +408,8 @@ def test_who_is_not_admitted_gets_no_link_whoever_dials(run: Run, dialling: str)
     run(scenario)
 
 
-def test_another_node_at_an_address_is_not_taken_for_the_wanted_one(run: Run) -> None:
-    """Addresses are given to new nodes; a write for c must not end up with b."""
+def test_another_node_at_an_address_is_not_mistaken_for_the_wanted_one(run: Run) -> None:
+    """Addresses are reused for new nodes, and a write for c must not reach b."""
 
     async def scenario(world: World) -> None:
         a, b = await world.node("a"), await world.node("b")
@@ -437,7 +438,7 @@ def test_address_in_use_is_an_error_at_start(run: Run) -> None:
     run(scenario)
 
 
-def test_heartbeats_measure_the_way_there_and_back(run: Run) -> None:
+def test_heartbeats_measure_the_round_trip_time(run: Run) -> None:
     async def scenario(world: World) -> None:
         a, b = await pair(world)
         for link in a.transport.statistics():
@@ -453,8 +454,8 @@ def test_heartbeats_measure_the_way_there_and_back(run: Run) -> None:
     run(scenario)
 
 
-def test_full_queue_takes_nothing_more(run: Run) -> None:
-    """A slow peer costs bounded memory; its writes count as not reached. Other lanes go on."""
+def test_full_queue_refuses_further_messages(run: Run) -> None:
+    """A slow peer costs bounded memory, and refused writes count as undelivered. Other lanes keep working."""
 
     async def scenario(world: World) -> None:
         limit = 1 << 20
@@ -478,7 +479,7 @@ def test_full_queue_takes_nothing_more(run: Run) -> None:
     run(scenario)
 
 
-def test_one_frame_of_any_length_passes_an_empty_queue(run: Run) -> None:
+def test_empty_queue_accepts_one_frame_of_any_length(run: Run) -> None:
     """However low the queue's limit is set, the longest value can be written."""
 
     async def scenario(world: World) -> None:
@@ -492,7 +493,7 @@ def test_one_frame_of_any_length_passes_an_empty_queue(run: Run) -> None:
     run(scenario)
 
 
-def test_stop_of_a_transport_that_never_started_is_nothing(run: Run) -> None:
+def test_stopped_transport_ignores_a_second_stop_and_an_introduction(run: Run) -> None:
     async def scenario(world: World) -> None:
         a = await world.node("a")
         await a.transport.stop()

@@ -30,11 +30,11 @@ def sockets(tmp_path):
         yield directory
 
 
-def tell(story, certificates=None):
+def tell(scenario, certificates=None):
     async def in_world():
         world = World(certificates)
         try:
-            await story(world)
+            await scenario(world)
         finally:
             await world.close()
 
@@ -107,7 +107,7 @@ def test_options_are_checked_for_every_scheme(sockets, options, reason):
 @pytest.mark.parametrize(
     ("text", "form"), [("unix://h:1", "unix:///PATH"), ("other:///a", "other://HOST:PORT")]
 )
-def test_address_of_the_other_form_is_refused(sockets, text, form):
+def test_address_in_the_wrong_form_for_its_transport_is_refused(sockets, text, form):
     with pytest.raises(InvalidRequest, match=f"expected {form}, got {text}"):
         transport_for(peer(text))
 
@@ -134,19 +134,19 @@ def test_entry_point_that_is_no_transport_is_refused(tmp_path, name):
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_nodes_on_different_transports_reach_each_other(sockets, has_tls):
     async def scenario(world):
-        places = {"a": "127.0.0.1:0", "b": f"unix://{sockets}/b", "c": "other://127.0.0.1:0"}
-        a, b, c = [await world.node(name, listen=peer(text)) for name, text in places.items()]
-        for one, other in ((a, b), (b, c), (c, a)):
-            one.knows(other)
-            await world.until(lambda one=one, other=other: one.transport.is_up(other.name))
-            one.send(other, one.name.encode())
+        addresses = {"a": "127.0.0.1:0", "b": f"unix://{sockets}/b", "c": "other://127.0.0.1:0"}
+        a, b, c = [await world.node(name, listen=peer(text)) for name, text in addresses.items()]
+        for node, other in ((a, b), (b, c), (c, a)):
+            node.knows(other)
+            await world.until(lambda node=node, other=other: node.transport.is_up(other.name))
+            node.send(other, node.name.encode())
         await world.until(lambda: [a.texts(), b.texts(), c.texts()] == [[b"c"], [b"a"], [b"b"]])
 
     tell(scenario, certificates_of_this_machine() if has_tls else None)
 
 
 @pytest.mark.parametrize(("lacks", "reason"), [("tls", "peer speaks TLS"), ("secret", "has a secret")])
-def test_node_without_tls_or_the_secret_stays_out_on_another_transport(sockets, caplog, lacks, reason):
+def test_node_without_tls_or_the_secret_is_refused_on_another_transport(sockets, caplog, lacks, reason):
     async def scenario(world):
         guarded = await world.node("b", listen=peer(f"unix://{sockets}/b"))
         if lacks == "tls":

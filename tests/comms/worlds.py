@@ -1,4 +1,4 @@
-"""Two worlds for one suite: links over TCP on the real loop, and on a simulated network in virtual time."""
+"""Two test environments for one suite: real TCP links, and a simulated network in virtual time."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ A, B = NodeId("a"), NodeId("b")
 
 
 class Recorder:
-    """A receiver that keeps what it is told, in order."""
+    """A receiver that records all events and frames, in order."""
 
     def __init__(self) -> None:
         self.inbox = frames.Inbox(self._take)
@@ -65,7 +65,7 @@ class Recorder:
 
 
 class Node:
-    """A transport and what it has told."""
+    """A transport and the record of its events."""
 
     def __init__(self, transport: Links, recorder: Recorder) -> None:
         self.transport = transport
@@ -159,7 +159,7 @@ class SimulatedWorld(World):
 
 
 class Stranger:
-    """A scripted peer over TCP: whoever connects, and says what the test says."""
+    """A scripted TCP client of the peer port, which sends whatever the test wants."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -182,7 +182,7 @@ class Stranger:
         return self.frames.pop(0)
 
     async def ended(self) -> bool:
-        """Wait for the end, whatever comes before it."""
+        """Wait until the connection closes, and discard any data before that."""
         with contextlib.suppress(ConnectionError):
             async with asyncio.timeout(TIMEOUT_S):
                 while await self.reader.read(1 << 16):
@@ -195,7 +195,7 @@ class Stranger:
     async def greet(
         self, who: Identity, secret: bytes | None = SECRET, *, lane: int = DATA, wanted: str = ""
     ) -> Frame:
-        """The handshake as a node does it; returns the answer."""
+        """Perform the handshake as a node does, and return the reply."""
         dialling = OutboundHandshake(who, keys_of(secret), SystemEntropy(), lane=lane, wanted=wanted)
         self.writer.write(dialling.on_challenge(await self.read()))
         return await self.read()
@@ -213,13 +213,13 @@ class Stranger:
             await self.writer.wait_closed()
 
 
-def run(story: Callable[[SimulatedWorld], Awaitable[None]]) -> None:
-    """Run a story in a new simulated world."""
+def run(scenario: Callable[[SimulatedWorld], Awaitable[None]]) -> None:
+    """Run a scenario in a new simulated world."""
 
-    async def whole() -> None:
-        await story(SimulatedWorld())
+    async def main() -> None:
+        await scenario(SimulatedWorld())
 
-    network.run(whole())
+    network.run(main())
 
 
 async def pair(world: SimulatedWorld, *names: str) -> tuple[Node, ...]:
@@ -241,9 +241,9 @@ async def pair(world: SimulatedWorld, *names: str) -> tuple[Node, ...]:
     return nodes
 
 
-def one_link(one: Node, other: Node, lane: int) -> bool:
-    """Both sides hold the two ends of one and the same connection."""
-    ends = [one.transport._up[lane].get(other.name), other.transport._up[lane].get(one.name)]
+def one_link(node: Node, other: Node, lane: int) -> bool:
+    """Whether the two nodes hold the two ends of the same connection."""
+    ends = [node.transport._up[lane].get(other.name), other.transport._up[lane].get(node.name)]
     match ends:
         case [Link(wire=near), Link(wire=far)]:
             return near._transport.other is far._transport
@@ -252,19 +252,19 @@ def one_link(one: Node, other: Node, lane: int) -> bool:
 
 
 def silence(end: SimulatedStream) -> None:
-    """Let one end of a connection hear nothing any more, not even a reset."""
+    """Stop all input to one end of a connection, even a reset."""
     end.pause_reading()
     end.break_off = lambda reason: None
 
 
 def hold_back(node: Node, other: Node, lane: int) -> None:
-    """Let nothing arrive on the present link of two nodes, not even its end."""
-    for one, far in ((node, other), (other, node)):
-        silence(one.transport._up[lane][far.name].wire._transport)
+    """Stop all delivery on the current link between two nodes, even of its close."""
+    for side, peer in ((node, other), (other, node)):
+        silence(side.transport._up[lane][peer.name].wire._transport)
 
 
 async def resting(world: SimulatedWorld) -> tuple[Node, Node]:
-    """Two nodes whose bulk link rests on both sides."""
+    """Two nodes whose bulk link is idle on both sides."""
     a, b = await pair(world)
     await pass_ms(2 * TIMEOUT_MS)
     assert a.transport._up[BULK][b.name].resting

@@ -1,4 +1,4 @@
-"""Results of callbacks."""
+"""Awaiting the result of a callback."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_an_error_is_raised() -> None:
 
 
 def test_a_result_for_a_cancelled_task_is_dropped() -> None:
-    """Whoever calls back knows nothing of the task."""
+    """The code that calls back does not know about the task."""
 
     async def scenario() -> None:
         callbacks: list[Callable[[object], None]] = []

@@ -1,4 +1,4 @@
-"""Files of certificates as people write them: they work, or the message names the file and what is wrong."""
+"""Certificate files as people write them: they load, or the error names the file and the problem."""
 
 from __future__ import annotations
 
@@ -46,57 +46,59 @@ def rewrite(path: str, change: Callable[[bytes], bytes]) -> None:
     ],
     ids=["CRLF", "words in front", "no line end", "blank lines"],
 )
-def test_files_as_editors_and_tools_leave_them(authority: Authority, change) -> None:
+def test_harmless_changes_by_editors_and_tools_are_accepted(authority: Authority, change) -> None:
     files = authority.issue()
     for path in (files.cert, files.key, authority.files.cert):
         rewrite(path, change)
     assert load(files, authority).contexts.dialling.check_hostname
 
 
-def test_key_may_stand_behind_its_certificate(authority: Authority) -> None:
-    """As proxies want it."""
+def test_key_may_follow_its_certificate_in_the_same_file(authority: Authority) -> None:
+    """Some proxies require this layout."""
     files = authority.issue()
     rewrite(files.cert, lambda text: text + Path(files.key).read_bytes())
     assert Certificates(files.cert, None, authority.files.cert, "no")
 
 
-def test_certificate_that_has_signed_itself_is_its_own_ca(authority: Authority) -> None:
-    """The shortest way to a node that is encrypted."""
+def test_self_signed_certificate_is_its_own_ca(authority: Authority) -> None:
+    """This is the quickest way to set up TLS on a node."""
     assert load(authority.files, authority)
 
 
-def test_chain_with_a_ca_in_the_middle(authority: Authority, tmp_path: Path) -> None:
-    """The certificate in the middle belongs behind the node's."""
-    middle = Authority(tmp_path, "middle", authority)
-    files = middle.issue()
+def test_chain_with_an_intermediate_ca(authority: Authority, tmp_path: Path) -> None:
+    """The intermediate certificate must follow the node's in the file."""
+    intermediate = Authority(tmp_path, "middle", authority)
+    files = intermediate.issue()
     with pytest.raises(InvalidRequest, match=r"node\.pem does not chain to a CA in .*ca\.pem.*same file"):
         load(files, authority)
-    own = Path(files.cert).read_bytes()
-    between = Path(middle.files.cert).read_bytes()
-    Path(files.cert).write_bytes(own + between)
+    leaf_pem = Path(files.cert).read_bytes()
+    intermediate_pem = Path(intermediate.files.cert).read_bytes()
+    Path(files.cert).write_bytes(leaf_pem + intermediate_pem)
     assert load(files, authority)
-    Path(files.cert).write_bytes(between + own)
+    Path(files.cert).write_bytes(intermediate_pem + leaf_pem)
     with pytest.raises(InvalidRequest, match="does not belong to the first certificate"):
         load(files, authority)
 
 
-def test_the_issuing_ca_is_enough(authority: Authority, tmp_path: Path) -> None:
-    """Nodes and clients then trust it alone, and not the other CAs of its root."""
-    middle, beside = (Authority(tmp_path, name, authority, days=(-1, 0.5)) for name in ("middle", "beside"))
-    files = middle.issue()
-    certificates = load(files, middle)
+def test_trusting_only_the_issuing_ca_is_enough(authority: Authority, tmp_path: Path) -> None:
+    """Nodes and clients then trust only that CA, and not the other CAs under its root."""
+    intermediate, sibling = (
+        Authority(tmp_path, name, authority, days=(-1, 0.5)) for name in ("middle", "beside")
+    )
+    files = intermediate.issue()
+    certificates = load(files, intermediate)
     assert certificates.expires_s == pytest.approx(time.time() + 43_200, abs=600)
-    shake_hands(client_context(middle.files.cert), certificates.contexts.clients)
-    stranger = beside.issue("stranger")
-    rewrite(stranger.cert, lambda text: text + Path(beside.files.cert).read_bytes())
+    shake_hands(client_context(intermediate.files.cert), certificates.contexts.clients)
+    stranger = sibling.issue("stranger")
+    rewrite(stranger.cert, lambda text: text + Path(sibling.files.cert).read_bytes())
     with pytest.raises(ssl.SSLCertVerificationError):
         shake_hands(
-            client_context(middle.files.cert, stranger.cert, stranger.key), certificates.contexts.nodes
+            client_context(intermediate.files.cert, stranger.cert, stranger.key), certificates.contexts.nodes
         )
     with pytest.raises(InvalidRequest, match="does not chain to a CA"):
-        load(stranger, middle)
-    rewrite(files.cert, lambda text: text + Path(middle.files.cert).read_bytes())
-    assert load(files, middle)
+        load(stranger, intermediate)
+    rewrite(files.cert, lambda text: text + Path(intermediate.files.cert).read_bytes())
+    assert load(files, intermediate)
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
@@ -109,9 +111,11 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
 
 
 @pytest.mark.parametrize("joined", ["chain", "CAs", "key behind", "key in front", "words behind"])
-def test_files_that_are_joined_without_a_line_end(authority: Authority, tmp_path: Path, joined: str) -> None:
+def test_files_concatenated_without_a_newline_are_reported(
+    authority: Authority, tmp_path: Path, joined: str
+) -> None:
     files, ca = authority.issue(), authority.files.cert
-    own, key, other = (Path(one).read_bytes() for one in (files.cert, files.key, ca))
+    own, key, other = (Path(name).read_bytes() for name in (files.cert, files.key, ca))
     path, first, second = {
         "chain": (files.cert, own, other),
         "CAs": (ca, Path(Authority(tmp_path, "old").files.cert).read_bytes(), other),
@@ -155,7 +159,9 @@ def with_passphrase(text: bytes) -> bytes:
         ("ca", lambda text: b"no PEM", r"ca\.pem has no PEM certificate"),
     ],
 )
-def test_what_cannot_be_used_is_named(authority: Authority, which: str, change, message: str) -> None:
+def test_error_names_the_unusable_file_and_its_problem(
+    authority: Authority, which: str, change, message: str
+) -> None:
     files = authority.issue()
     path = authority.files.cert if which == "ca" else getattr(files, which)
     rewrite(path, change)
@@ -163,25 +169,25 @@ def test_what_cannot_be_used_is_named(authority: Authority, which: str, change, 
         load(files, authority)
 
 
-def test_files_that_are_mixed_up(authority: Authority, tmp_path: Path) -> None:
-    """Each of them is a good file."""
-    one, other = authority.issue("one"), authority.issue("other")
+def test_mixed_up_files_are_reported(authority: Authority, tmp_path: Path) -> None:
+    """Each file is valid by itself."""
+    first, other = authority.issue("one"), authority.issue("other")
     with pytest.raises(InvalidRequest, match=r"one\.key has no PEM certificate; .* swapped"):
-        load(Files(one.key, one.cert), authority)
+        load(Files(first.key, first.cert), authority)
     with pytest.raises(InvalidRequest, match=r"the key in .*other\.key does not belong to .*one\.pem"):
-        load(Files(one.cert, other.key), authority)
+        load(Files(first.cert, other.key), authority)
     with pytest.raises(InvalidRequest, match=r"one\.pem has no PEM private key"):
-        load(Files(one.cert, one.cert), authority)
+        load(Files(first.cert, first.cert), authority)
     with pytest.raises(InvalidRequest, match=r"one\.pem does not chain to a CA in .*stranger\.pem"):
-        load(one, Authority(tmp_path, "stranger"))
+        load(first, Authority(tmp_path, "stranger"))
     with pytest.raises(InvalidRequest, match=r"cannot read .*gone\.pem: No such file"):
-        load(Files(str(tmp_path / "gone.pem"), one.key), authority)
+        load(Files(str(tmp_path / "gone.pem"), first.key), authority)
     with pytest.raises(InvalidRequest, match=r"cannot read .*: Is a directory"):
-        load(Files(str(tmp_path), one.key), authority)
+        load(Files(str(tmp_path), first.key), authority)
 
 
-def test_certificate_that_no_node_can_use(authority: Authority) -> None:
-    """Better known at the start than at the first connection."""
+def test_expired_or_single_usage_certificate_is_refused(authority: Authority) -> None:
+    """It is better to fail at startup than at the first connection."""
     with pytest.raises(InvalidRequest, match="certificate has expired"):
         load(authority.issue(days=(-3, -1)), authority)
     for usage in (SERVER, CLIENT):
@@ -189,10 +195,11 @@ def test_certificate_that_no_node_can_use(authority: Authority) -> None:
             load(authority.issue(usages=[usage]), authority)
 
 
-def test_node_starts_with_a_certificate_that_begins_later(
+def test_node_starts_with_a_certificate_that_is_not_yet_valid(
     authority: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its clock may be behind. Whoever connects judges by the time; another fault ends the start."""
+    """Its clock may be behind. Connections still check the validity period, and any other fault fails the
+    start."""
     files = authority.issue(days=(1, 3))
     certificates = load(files, authority)
     assert "certificate is not yet valid" in caplog.text
@@ -206,18 +213,18 @@ def test_node_starts_with_a_certificate_that_begins_later(
     assert certificates.contexts is not before
 
 
-def test_end_of_the_certificate_is_known(authority: Authority) -> None:
+def test_expiry_of_the_certificate_is_known(authority: Authority) -> None:
     soon, late = (load(authority.issue(days=(-1, days)), authority) for days in (1, 5))
     assert late.expires_s - soon.expires_s in range(4 * 86_400 - 60, 4 * 86_400 + 60)
 
 
-def test_end_of_a_ca_ends_the_certificate_too(authority: Authority, tmp_path: Path) -> None:
-    """Also of one in the middle. While a CA is replaced, both of its certificates are in the file."""
+def test_expiry_is_the_earliest_in_the_chain(authority: Authority, tmp_path: Path) -> None:
+    """This includes intermediate CAs. During a CA renewal, both of its certificates are in the file."""
     last_s = load(authority.issue(days=(-1, 99)), authority).expires_s
     assert abs(last_s - time.time() - 9 * 86_400) < 60
-    middle = Authority(tmp_path, "middle", authority, days=(-1, 3))
-    files = middle.issue(days=(-1, 5))
-    rewrite(files.cert, lambda text: text + Path(middle.files.cert).read_bytes())
+    intermediate = Authority(tmp_path, "middle", authority, days=(-1, 3))
+    files = intermediate.issue(days=(-1, 5))
+    rewrite(files.cert, lambda text: text + Path(intermediate.files.cert).read_bytes())
     assert abs(load(files, authority).expires_s - time.time() - 3 * 86_400) < 60
     old = Path(authority.files.cert).read_bytes()
     renewed = Authority(tmp_path, "ca", key=authority.key, days=(-1, 50))
@@ -226,7 +233,7 @@ def test_end_of_a_ca_ends_the_certificate_too(authority: Authority, tmp_path: Pa
     assert abs(load(files, renewed).expires_s - time.time() - 40 * 86_400) < 60
 
 
-def test_old_protocols_are_not_spoken(authority: Authority) -> None:
+def test_minimum_version_is_tls_1_2(authority: Authority) -> None:
     certificates = load(authority.issue(), authority)
     assert {context.minimum_version for context in certificates.contexts} == {ssl.TLSVersion.TLSv1_2}
 
@@ -236,10 +243,10 @@ def replace(old: Files, new: Files) -> None:
     os.replace(new.key, old.key)
 
 
-def test_new_files_are_taken_once_they_are_at_rest(
+def test_new_files_are_reloaded_once_they_stop_changing(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A certificate is there before its key, or the other way round."""
+    """The certificate may be replaced before its key, or the other way round."""
     files = authority.issue()
     certificates = load(files, authority)
     before, expires_s = certificates.contexts, certificates.expires_s
@@ -258,10 +265,10 @@ def test_new_files_are_taken_once_they_are_at_rest(
     assert "reloaded TLS certificates" in caplog.text
 
 
-def test_new_files_that_do_not_fit_leave_the_old_ones_in_use(
+def test_invalid_new_files_leave_the_old_ones_in_use(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Said once, until they change again."""
+    """The problem is logged once, until the files change again."""
     files = authority.issue()
     certificates = load(files, authority)
     before = certificates.contexts
@@ -282,10 +289,10 @@ def test_new_files_that_do_not_fit_leave_the_old_ones_in_use(
     assert certificates.contexts is not before
 
 
-def test_new_certificate_is_taken_when_its_time_comes(
+def test_new_certificate_is_loaded_once_it_becomes_valid(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A CA with a clock that is ahead has signed it. Its files do not change again."""
+    """The CA's clock was ahead when it signed. The files do not change again."""
     files = authority.issue()
     certificates = load(files, authority)
     before = certificates.contexts
@@ -300,10 +307,10 @@ def test_new_certificate_is_taken_when_its_time_comes(
     assert "is not yet valid" in caplog.text
 
 
-def test_new_certificate_is_taken_when_it_can_be_read(
+def test_new_certificate_is_loaded_once_it_is_readable(
     authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A new owner or mode changes neither the content of a file nor its time."""
+    """A change of owner or mode changes neither a file's content nor its mtime."""
     files = authority.issue()
     certificates = load(files, authority)
     before = certificates.contexts
@@ -339,19 +346,19 @@ def good(tmp_path_factory: pytest.TempPathFactory) -> tuple[Authority, Files]:
 
 
 @given(st.binary(max_size=300), st.integers(0, 600), st.integers(0, 100))
-def test_damaged_files_are_refused_by_name(
+def test_error_for_a_damaged_file_names_it(
     good: tuple[Authority, Files], piece: bytes, position: int, length: int
 ) -> None:
-    """Whatever stands in them: no crash, no prompt, and the file's name in the message."""
+    """Whatever the file contains, there is no crash and no passphrase prompt."""
     authority, files = good
     for path in (files.cert, files.key, authority.files.cert):
-        whole = Path(path).read_bytes()
-        Path(path).write_bytes(whole[:position] + piece + whole[position + length :])
-        told = ""
+        original = Path(path).read_bytes()
+        Path(path).write_bytes(original[:position] + piece + original[position + length :])
+        message = ""
         try:
             load(files, authority)
         except InvalidRequest as error:
-            told = str(error)
+            message = str(error)
         finally:
-            Path(path).write_bytes(whole)
-        assert not told or Path(path).name in told
+            Path(path).write_bytes(original)
+        assert not message or Path(path).name in message

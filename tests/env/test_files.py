@@ -1,4 +1,4 @@
-"""Files of the operating system behind the interface that storage uses; fakes promise the same."""
+"""The real file system behind the interface that storage uses. The fakes give the same guarantees."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sadik.env.files import SystemFiles
 FILES = SystemFiles()
 
 
-def test_new_file_never_takes_the_place_of_another(tmp_path: Path) -> None:
+def test_create_never_overwrites_an_existing_file(tmp_path: Path) -> None:
     path = f"{tmp_path}/one"
     file = FILES.open(path, create=True)
     assert file.write_at(b"data", 0) == 4
@@ -24,7 +24,7 @@ def test_new_file_never_takes_the_place_of_another(tmp_path: Path) -> None:
         FILES.open(path).write_at(b"x", 0)
 
 
-def test_map_shows_what_is_written_later_and_outlives_its_file(tmp_path: Path) -> None:
+def test_mmap_shows_later_writes_and_outlives_its_file(tmp_path: Path) -> None:
     file = FILES.open(f"{tmp_path}/one", create=True)
     file.write_at(b"before", 0)
     view = memoryview(file.map(100))
@@ -36,7 +36,7 @@ def test_map_shows_what_is_written_later_and_outlives_its_file(tmp_path: Path) -
     assert view.readonly
 
 
-def test_lock_has_one_holder_and_is_free_after_it(tmp_path: Path) -> None:
+def test_lock_is_exclusive_until_released(tmp_path: Path) -> None:
     path = f"{tmp_path}/LOCK"
     lock = FILES.lock(path)
     with pytest.raises(BlockingIOError) as refused:
@@ -48,20 +48,20 @@ def test_lock_has_one_holder_and_is_free_after_it(tmp_path: Path) -> None:
 
 
 def test_names_are_sorted_and_follow_renames(tmp_path: Path) -> None:
-    place = f"{tmp_path}/a/b"
-    FILES.make_directory(place)
-    FILES.make_directory(place)
+    directory = f"{tmp_path}/a/b"
+    FILES.make_directory(directory)
+    FILES.make_directory(directory)
     for name in ("two", "one", "old"):
-        FILES.open(f"{place}/{name}", create=True).close()
-    FILES.rename(f"{place}/old", f"{place}/one")
-    FILES.remove(f"{place}/two")
-    FILES.sync_directory(place)
-    assert FILES.names(place) == ["one"]
-    assert FILES.exists(place)
-    assert not FILES.exists(f"{place}/two")
+        FILES.open(f"{directory}/{name}", create=True).close()
+    FILES.rename(f"{directory}/old", f"{directory}/one")
+    FILES.remove(f"{directory}/two")
+    FILES.sync_directory(directory)
+    assert FILES.names(directory) == ["one"]
+    assert FILES.exists(directory)
+    assert not FILES.exists(f"{directory}/two")
 
 
-def test_free_space_is_part_of_the_disk(tmp_path: Path) -> None:
+def test_free_space_is_at_most_the_disk_size(tmp_path: Path) -> None:
     assert 0 <= FILES.free_bytes(str(tmp_path)) <= FILES.disk_bytes(str(tmp_path))
     with pytest.raises(FileNotFoundError):
         FILES.free_bytes(f"{tmp_path}/nowhere")

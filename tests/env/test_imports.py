@@ -1,4 +1,4 @@
-"""Which modules a process gets, and that the import of a server leaves all else as before."""
+"""Which modules a process imports, and that importing the server has no side effects."""
 
 from __future__ import annotations
 
@@ -20,23 +20,24 @@ print(os.environ.get("SSL_CERT_FILE"))
 """
 
 
-def test_import_of_a_server_leaves_no_trace() -> None:
+def test_importing_the_server_has_no_side_effects() -> None:
     """No thread starts, the certificate settings stay, and later objects are garbage collected."""
     for environment in ({}, {"SSL_CERT_FILE": "/etc/mine.pem"}):
-        ran = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60, env=environment
         )
-        assert ran.stderr == ""
-        assert ran.stdout.strip() == environment.get("SSL_CERT_FILE", "None")
+        assert result.stderr == ""
+        assert result.stdout.strip() == environment.get("SSL_CERT_FILE", "None")
 
 
-def test_modules_in_the_working_directory_are_not_those_of_python(tmp_path: Path) -> None:
-    """Cause: beside a ``random.py`` the nodes of ``sadik demo`` imported it, and did not start."""
+def test_modules_in_the_working_directory_shadow_no_others(tmp_path: Path) -> None:
+    """Regression: in a directory with a ``random.py``, the nodes of ``sadik demo`` imported it and failed to
+    start."""
     for name in ("random", "types", "token", "redis", "click", "sadik"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('not this one')")
     for words in (
         ["-c", "import random, types, token, click; from sadik.cli import node"],
         ["-m", "sadik.cli.node", "-h"],
     ):
-        ran = subprocess.run([*PYTHON, *words], cwd=tmp_path, capture_output=True, text=True, timeout=60)
-        assert (ran.returncode, ran.stderr) == (0, "")
+        result = subprocess.run([*PYTHON, *words], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+        assert (result.returncode, result.stderr) == (0, "")

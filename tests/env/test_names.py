@@ -1,4 +1,5 @@
-"""Names that are slow, wrong or half dead keep nobody from the other hosts. No name server is asked here."""
+"""Slow, wrong or partly dead host names do not delay connections to other hosts. No real DNS query is
+made."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ WAIT_S = 10
 
 
 class NameServer:
-    """Knows some names. Those in ``slow`` are answered once ``answers`` is set."""
+    """A fake resolver. Names in ``slow`` are answered only once ``answers`` is set."""
 
     def __init__(self, **hosts: Sequence[str]) -> None:
         self.hosts = hosts
@@ -37,8 +38,8 @@ class NameServer:
         return [SocketAddress(socket.AF_INET, (ip, 0)) for ip in self.hosts[host]]
 
 
-class Visit(asyncio.Protocol):
-    """Notes where it has come to."""
+class PeerRecorder(asyncio.Protocol):
+    """Records the IP address that it has connected to."""
 
     def __init__(self, found: list[str]) -> None:
         self._found = found
@@ -50,32 +51,32 @@ class Visit(asyncio.Protocol):
 
 
 @contextmanager
-def swallower(port: int, ip: str) -> Iterator[None]:
-    """An address where connections get no answer: its queue is full, so the system drops what comes."""
+def black_hole(port: int, ip: str) -> Iterator[None]:
+    """An address that never answers: its accept queue is full, so the kernel drops new connections."""
     with socket.create_server((ip, port), backlog=0), socket.socket() as waiting:
         waiting.connect((ip, port))
         yield
 
 
-def run(story: Callable[[int], Awaitable[None]], ips: Sequence[str] = ("127.0.0.1",)) -> None:
-    """With a host that listens at some addresses; the story gets the port."""
+def run(scenario: Callable[[int], Awaitable[None]], ips: Sequence[str] = ("127.0.0.1",)) -> None:
+    """Run a scenario with servers on ``ips``, and pass it their port."""
 
-    async def whole() -> None:
+    async def main() -> None:
         servers = []
         port = 0
         for ip in ips:
             servers.append(await asyncio.get_running_loop().create_server(asyncio.Protocol, ip, port))
             port = servers[0].sockets[0].getsockname()[1]
         async with asyncio.timeout(WAIT_S):
-            await story(port)
+            await scenario(port)
         for server in servers:
             server.close()
 
-    uvloop.run(whole())
+    uvloop.run(main())
 
 
-def test_slow_name_delays_no_other_and_is_asked_for_once() -> None:
-    """Whoever gives up leaves the look-up to those who come later."""
+def test_slow_name_delays_no_other_and_is_looked_up_once() -> None:
+    """A caller that times out leaves the lookup running for later callers."""
 
     async def scenario(port: int) -> None:
         server = NameServer(slow=["127.0.0.1"], quick=["127.0.0.1"])
@@ -84,15 +85,15 @@ def test_slow_name_delays_no_other_and_is_asked_for_once() -> None:
         for host in ("slow", "dead", "slow", "slow"):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.01):
-                    await names.connect(lambda: Visit(found), Address(host, port))
+                    await names.connect(lambda: PeerRecorder(found), Address(host, port))
         assert (names.lacks("slow"), names.lacks("quick")) == (True, False)
-        await names.connect(lambda: Visit(found), Address("quick", port))
+        await names.connect(lambda: PeerRecorder(found), Address("quick", port))
         assert server.asked == ["slow", "dead", "quick"]
         waiting = [
-            asyncio.ensure_future(names.connect(lambda: Visit(found), Address("slow", port)))
+            asyncio.ensure_future(names.connect(lambda: PeerRecorder(found), Address("slow", port)))
             for _ in range(3)
         ]
-        dead = asyncio.ensure_future(names.connect(lambda: Visit(found), Address("dead", port)))
+        dead = asyncio.ensure_future(names.connect(lambda: PeerRecorder(found), Address("dead", port)))
         server.answers.set()
         await asyncio.gather(*waiting)
         with pytest.raises(socket.gaierror, match="not known"):
@@ -103,15 +104,15 @@ def test_slow_name_delays_no_other_and_is_asked_for_once() -> None:
     run(scenario)
 
 
-def test_last_known_address_serves_until_there_is_a_newer_one() -> None:
-    """Also when the name server answers that there is none: a node that starts may be missing there."""
+def test_last_known_address_is_used_until_a_lookup_returns_a_new_one() -> None:
+    """This holds even if the name is no longer found, because a starting node may be missing from DNS."""
 
     async def scenario(port: int) -> None:
         server = NameServer(host=["127.0.0.2"])
         names, found = HostNames(server), []
 
         async def visit() -> str:
-            await names.connect(lambda: Visit(found), Address("host", port))
+            await names.connect(lambda: PeerRecorder(found), Address("host", port))
             return found[-1]
 
         assert await visit() == "127.0.0.2"
@@ -128,21 +129,21 @@ def test_last_known_address_serves_until_there_is_a_newer_one() -> None:
     run(scenario, ["127.0.0.2", "127.0.0.3"])
 
 
-def test_address_that_loses_every_packet_delays_little() -> None:
-    """The system would try it for two minutes, and the next ones afterwards."""
+def test_black_holed_address_only_briefly_delays_the_next() -> None:
+    """The kernel would retry it for two minutes before the next addresses were tried."""
 
     async def scenario(port: int) -> None:
         names, found = HostNames(NameServer(host=["127.0.0.2", "127.0.0.3", "127.0.0.4"])), []
         # 127.0.0.3 refuses.
-        with swallower(port, "127.0.0.2"):
+        with black_hole(port, "127.0.0.2"):
             async with asyncio.timeout(2):
-                await names.connect(lambda: Visit(found), Address("host", port))
+                await names.connect(lambda: PeerRecorder(found), Address("host", port))
         assert found == ["127.0.0.4"]
 
     run(scenario, ["127.0.0.4"])
 
 
-def test_what_cannot_be_reached_is_an_error_with_its_reason() -> None:
+def test_unreachable_host_raises_the_underlying_error() -> None:
     async def scenario(port: int) -> None:
         names = HostNames(NameServer(host=["127.0.0.2", "127.0.0.3"]))
         with pytest.raises(ConnectionRefusedError):
@@ -154,8 +155,8 @@ def test_what_cannot_be_reached_is_an_error_with_its_reason() -> None:
     run(scenario)
 
 
-def test_error_of_uvloop_is_one_of_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Callers try again after an OSError only."""
+def test_runtime_error_of_uvloop_becomes_an_os_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Callers retry only after an OSError."""
 
     async def fail(*_: object, **__: object) -> None:
         raise RuntimeError("the handle is closed")
@@ -168,8 +169,8 @@ def test_error_of_uvloop_is_one_of_the_connection(monkeypatch: pytest.MonkeyPatc
     run(scenario)
 
 
-def test_process_ends_though_a_look_up_goes_on() -> None:
-    """A name server that does not answer must not keep a stopped node."""
+def test_process_exits_despite_a_hanging_lookup() -> None:
+    """An unresponsive name server must not keep a stopped node from exiting."""
     program = """
 import asyncio, threading
 from sadik.env.names import HostNames
@@ -185,5 +186,5 @@ async def main():
 
 asyncio.run(main())
 """
-    ran = subprocess.run([*PYTHON, "-c", program], capture_output=True, text=True, timeout=30)
-    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "given up\n", "")
+    result = subprocess.run([*PYTHON, "-c", program], capture_output=True, text=True, timeout=30)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "given up\n", "")

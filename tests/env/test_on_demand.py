@@ -1,11 +1,11 @@
-"""A table that makes its missing entries."""
+"""A dict that creates its missing entries."""
 
 from __future__ import annotations
 
 from sadik.env.on_demand import OnDemand
 
 
-def test_an_entry_is_made_once_and_only_by_its_subscript() -> None:
+def test_an_entry_is_created_once_and_only_by_subscripting() -> None:
     table = OnDemand(lambda key: [key])
     assert table.get(1) is None
     assert table[1] is table[1]

@@ -1,4 +1,4 @@
-"""What runs where an operating system lacks something that Linux has: each lack is played here."""
+"""Fallbacks for operating systems that lack a feature of Linux. The tests simulate each missing feature."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ def test_sync_without_fdatasync(monkeypatch, synced):
 @pytest.mark.parametrize(
     ("error", "expected"), [(None, []), (errno.ENOTSUP, ["fsync"]), (errno.EIO, errno.EIO)]
 )
-def test_macos_syncs_down_to_the_disk(monkeypatch, synced, error, expected):
-    """Where a file system does not know how, fsync is the most there is; a disk that fails is an error."""
+def test_macos_uses_full_fsync(monkeypatch, synced, error, expected):
+    """If the file system does not support it, plain fsync is the fallback. A disk failure is an error."""
 
     def full_sync(descriptor: int, command: int) -> int:
         assert command == 51
@@ -72,7 +72,7 @@ def test_macos_syncs_down_to_the_disk(monkeypatch, synced, error, expected):
         ("4:memory:/task/x", {"memory/memory.stat": "rss 1\nhierarchical_memory_limit 600\n"}, 600),
     ],
 )
-def test_memory_is_that_of_the_tightest_control_group(tmp_path, monkeypatch, own, files, expected):
+def test_memory_limit_is_that_of_the_tightest_cgroup(tmp_path, monkeypatch, own, files, expected):
     monkeypatch.setattr(platforms, "machine_bytes", lambda: 8000)
     for name, text in {**files, "own": own}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -80,7 +80,7 @@ def test_memory_is_that_of_the_tightest_control_group(tmp_path, monkeypatch, own
     assert platforms.allowed_bytes(str(tmp_path), str(tmp_path / "own")) == expected
 
 
-def test_mapped_files_are_no_memory_of_the_process(tmp_path):
+def test_mapped_files_do_not_count_as_resident_memory(tmp_path):
     with open(tmp_path / "file", "w+b") as file:
         file.truncate(64 << 20)
         before = platforms.resident_bytes()
@@ -89,8 +89,8 @@ def test_mapped_files_are_no_memory_of_the_process(tmp_path):
             assert platforms.resident_bytes() < before + (32 << 20)
 
 
-def test_memory_is_told_without_proc(monkeypatch):
-    """INFO must not fail in a container without it either."""
+def test_memory_is_reported_without_proc(monkeypatch):
+    """INFO must also work in a container without /proc."""
     before = platforms.resident_bytes()
     assert before > 1 << 20
     assert 0.9 < platforms.peak_resident_bytes() / before < 1000
@@ -105,7 +105,7 @@ def test_memory_is_told_without_proc(monkeypatch):
 
 
 def limits(monkeypatch, soft: int, hard: int, most: int) -> list[int]:
-    """A system that refuses limits above ``most``; what is set comes to the list."""
+    """Simulate a system that refuses limits above ``most``. Returns the list of the limits that get set."""
     granted: list[int] = []
 
     def set_limit(_: int, pair: tuple[int, int]) -> None:
@@ -127,14 +127,14 @@ def limits(monkeypatch, soft: int, hard: int, most: int) -> list[int]:
         (256, resource.RLIM_INFINITY, 256, 256),
     ],
 )
-def test_open_files_are_raised_as_far_as_the_system_allows(monkeypatch, soft, hard, most, granted):
-    """macOS names no hard limit, and refuses much all the same."""
+def test_open_file_limit_is_raised_to_what_the_system_allows(monkeypatch, soft, hard, most, granted):
+    """macOS reports no hard limit, but still refuses high values."""
     asked = limits(monkeypatch, soft, hard, most)
     assert platforms.raise_open_files(11_088) == granted
     assert asked == ([granted] if granted != soft else [])
 
 
-def test_limit_that_is_enough_stays(monkeypatch):
+def test_sufficient_open_file_limit_is_unchanged(monkeypatch):
     asked = limits(monkeypatch, 65_536, 65_536, 65_536)
     assert platforms.raise_open_files(11_088) == 11_088
     assert asked == []
@@ -166,7 +166,7 @@ def test_cores_within_the_quota_of_a_container(tmp_path, monkeypatch, outer, inn
         pytest.param("1:cpu:/", {"cpu": 6_400_000}, 8, id="more than there are"),
     ],
 )
-def test_cores_within_a_quota_of_version_1(tmp_path, monkeypatch, own, quotas, cores) -> None:
+def test_cores_within_a_cgroup_v1_quota(tmp_path, monkeypatch, own, quotas, cores) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(8)))
     for group, quota in quotas.items():
         (tmp_path / group).mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""``[::]`` is every address of the machine, as far as it is free."""
+"""``[::]`` listens on IPv6, and also on IPv4 if the port is free there."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EVERYWHERE = "::"
 
 
 def reached(port: int) -> list[str]:
-    """Where connections are taken."""
+    """The loopback addresses at which the port accepts connections."""
     found = []
     for host in (IPV4, IPV6):
         try:
@@ -56,7 +56,7 @@ def test_port_is_open_at_the_addresses_that_are_named(
 
 @pytest.mark.parametrize("host", ["0.0.0.0", IPV4])
 def test_ipv4_port_of_another_program_is_left_to_it(host: str, caplog: pytest.LogCaptureFixture) -> None:
-    """The node serves IPv6, and says so."""
+    """The node serves only IPv6, and logs that."""
     with socket.create_server((host, 0)) as other:
         port = other.getsockname()[1]
         assert run(Address(EVERYWHERE, port)) == [IPV4, IPV6]
@@ -75,8 +75,8 @@ def test_port_that_is_in_use_is_an_error() -> None:
 
 
 @pytest.mark.parametrize(("host", "hosts"), [(IPV4, [IPV4]), (EVERYWHERE, [IPV4, IPV6])])
-def test_a_shared_port_is_kept_from_other_nodes(host: str, hosts: list[str]) -> None:
-    """This holds also while no process listens, as at a start."""
+def test_a_shared_port_is_reserved_against_other_nodes(host: str, hosts: list[str]) -> None:
+    """This holds even while no process listens, as during startup."""
     with ExitStack() as stack:
         port = stack.enter_context(closing(SharedPort(Address(host, 0))))
         assert reached(port.address.port) == []
@@ -85,7 +85,7 @@ def test_a_shared_port_is_kept_from_other_nodes(host: str, hosts: list[str]) -> 
                 SharedPort(port.address)
             with pytest.raises(OSError, match="in use"):
                 socket.create_server((IPV4, port.address.port))
-            for one in port.sockets():
-                stack.enter_context(one).listen()
+            for listener in port.sockets():
+                stack.enter_context(listener).listen()
         assert reached(port.address.port) == hosts
     SharedPort(port.address).close()

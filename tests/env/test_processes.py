@@ -20,12 +20,13 @@ print(signal.pthread_sigmask(signal.SIG_BLOCK, []), os.environ.get("PYTHONSAFEPA
 """
 
 
-def test_processes_start_beside_any_file(tmp_path: Path) -> None:
-    """They import none of them, begin deaf to Ctrl-C, and leave their starter as it was."""
+def test_pool_processes_start_in_a_directory_with_shadowing_modules(tmp_path: Path) -> None:
+    """They import none of those files, start with SIGINT blocked, and leave their parent's state
+    unchanged."""
     for name in ("random", "types", "token", "pickle"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('not this one')")
     environment = {name: text for name, text in os.environ.items() if name != "PYTHONSAFEPATH"}
-    ran = subprocess.run(
+    result = subprocess.run(
         [*PYTHON, "-c", PROGRAM], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60
     )
-    assert (ran.stdout.split("\n"), ran.stderr) == ([str({signal.SIGINT}), "63", "set() None", ""], "")
+    assert (result.stdout.split("\n"), result.stderr) == ([str({signal.SIGINT}), "63", "set() None", ""], "")

@@ -1,4 +1,4 @@
-"""Service managers hear when a node serves, and that it stops."""
+"""Notifying the service manager (sd_notify) that a node is ready or stopping."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.env.service_manager import notify
 
 @pytest.mark.parametrize("abstract", [False, True])
 def test_state_arrives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
-    """At a path, or at a name that is in no file system."""
+    """The socket has a path, or a name in the abstract namespace."""
     name = str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0{name}" if abstract else name)
@@ -23,8 +23,10 @@ def test_state_arrives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract
         assert manager.recv(100) == b"READY=1"
 
 
-def test_nobody_wants_to_know(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    """Without a manager nothing is said; one that has gone is a warning, and no more."""
+def test_missing_service_manager_is_no_error(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Without a manager nothing is logged. If its socket is gone, there is only a warning."""
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     notify("READY=1")
     monkeypatch.setenv("NOTIFY_SOCKET", "vsock:2:1234")

@@ -1,4 +1,4 @@
-"""A pause lasts its time, unless an urgent socket has input."""
+"""A pause lasts its full time, unless an urgent socket has input."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def urgent():
 
 @pytest.fixture
 def pair():
-    near, far = socket.socketpair()
-    with near, far:
-        yield near, far
+    local, remote = socket.socketpair()
+    with local, remote:
+        yield local, remote
 
 
 def seconds_of(urgent, seconds):
@@ -40,31 +40,31 @@ def test_a_pause_lasts_its_time_while_the_sockets_are_silent(urgent, pair):
 
 
 def test_input_ends_a_pause_and_stays_in_its_socket(urgent, pair):
-    near, far = pair
-    urgent.add(near.fileno())
-    sender = threading.Timer(0.02, far.send, [b"x"])
+    local, remote = pair
+    urgent.add(local.fileno())
+    sender = threading.Timer(0.02, remote.send, [b"x"])
     sender.start()
     assert seconds_of(urgent, 20) < 10
     sender.join()
-    assert near.recv(1) == b"x"
+    assert local.recv(1) == b"x"
 
 
 def test_input_of_a_removed_socket_ends_no_pause(urgent, pair):
-    near, far = pair
-    urgent.add(near.fileno())
-    urgent.remove(near.fileno())
-    far.send(b"x")
+    local, remote = pair
+    urgent.add(local.fileno())
+    urgent.remove(local.fileno())
+    remote.send(b"x")
     assert seconds_of(urgent, 0.05) >= 0.05
 
 
-def test_a_socket_may_have_the_number_of_a_closed_one(urgent, pair):
-    near, far = pair
-    number = os.dup(far.fileno())
+def test_a_socket_may_reuse_the_descriptor_of_a_closed_one(urgent, pair):
+    local, remote = pair
+    number = os.dup(remote.fileno())
     urgent.add(number)
-    os.dup2(near.fileno(), number)
+    os.dup2(local.fileno(), number)
     try:
         urgent.add(number)
-        far.send(b"x")
+        remote.send(b"x")
         assert seconds_of(urgent, 20) < 10
     finally:
         os.close(number)
@@ -73,7 +73,7 @@ def test_a_socket_may_have_the_number_of_a_closed_one(urgent, pair):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these timestamps")
 @pytest.mark.parametrize("is_answered", [False, True])
-def test_the_kernel_tells_how_long_a_client_waited_before_it_closed(is_answered):
+def test_the_kernel_reports_how_long_a_client_waited_before_it_closed(is_answered):
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()) as client,
@@ -88,6 +88,8 @@ def test_the_kernel_tells_how_long_a_client_waited_before_it_closed(is_answered)
         client.shutdown(socket.SHUT_WR)
         accepted.recv(99)
         assert not select.select([listener], [], [], 0.1)[0]
-        closed_ns, reset_ns = (wait_before_close_ns(accepted, is_reset=one) for one in (False, True))
+        closed_ns, reset_ns = (
+            wait_before_close_ns(accepted, is_reset=is_reset) for is_reset in (False, True)
+        )
     assert (closed_ns, reset_ns) == (0, 0) if is_answered else 5e7 < closed_ns < reset_ns - 5e7
     assert wait_before_close_ns(accepted, is_reset=True) == 0

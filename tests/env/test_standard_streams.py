@@ -1,4 +1,4 @@
-"""What is said on standard error neither fails nor waits; ``tests/system`` has nodes with bad streams."""
+"""Writes to standard error neither fail nor block. ``tests/system`` has nodes with broken streams."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from sadik.env.standard_streams import tell
 
 @pytest.fixture
 def pipe(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
-    """Takes the place of standard error."""
+    """A pipe that replaces standard error."""
     reader, writer = os.pipe()
     monkeypatch.setattr(standard_streams, "_DESCRIPTOR", writer)
     yield reader, writer
@@ -24,16 +24,16 @@ def pipe(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
 
 
 def test_text_arrives_whole(pipe: tuple[int, int]) -> None:
-    """Also what is no text, such as a file name in another encoding."""
+    """This includes invalid text, such as a file name in another encoding."""
     assert tell("line \udcff\n" * 1000)
     assert os.read(pipe[0], 1 << 20) == b"line \\udcff\n" * 1000
     os.close(pipe[0])
 
 
-def test_full_pipe_takes_no_time(pipe: tuple[int, int]) -> None:
-    """Whoever reads the log may stand still for hours."""
-    room = fcntl.fcntl(pipe[1], fcntl.F_GETPIPE_SZ)
-    assert not tell("x" * (room + 1))
+def test_full_pipe_does_not_block(pipe: tuple[int, int]) -> None:
+    """The reader of the log may hang for hours."""
+    capacity = fcntl.fcntl(pipe[1], fcntl.F_GETPIPE_SZ)
+    assert not tell("x" * (capacity + 1))
     assert not tell("more")
     os.close(pipe[0])
 
@@ -43,8 +43,8 @@ def test_pipe_without_a_reader_is_no_error(pipe: tuple[int, int]) -> None:
     assert not tell("lost")
 
 
-def test_closed_streams_give_their_numbers_to_nobody() -> None:
-    """Else the next connection would be standard error, and get what is written there."""
+def test_descriptors_of_closed_standard_streams_are_not_reused() -> None:
+    """Otherwise the next connection would become standard error, and receive its output."""
     code = (
         "import os, sys\n"
         "from sadik.env.standard_streams import reopen_closed_streams\n"

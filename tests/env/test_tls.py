@@ -1,4 +1,4 @@
-"""TLS on the event loop's connections, beside OpenSSL's own on the other side."""
+"""TLS on event loop connections, tested against the standard library's TLS on the other side."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ NOTICE = b"-ERR speak TLS\r\n"
 TIMEOUT_S = 20
 
 
-class Above(asyncio.Protocol):
-    """What is spoken over TLS; keeps what it hears.
+class Application(asyncio.Protocol):
+    """The application protocol above TLS. It records what it receives.
 
     Attributes:
-        stays: It goes on to write when the other side has ended.
+        stays: Keep the connection open for writing after the other side's EOF.
     """
 
     def __init__(self, *, stays: bool = False) -> None:
@@ -66,22 +66,20 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @asynccontextmanager
-async def listening(above: Above, **more: Any):
-    """A port with ``above`` behind TLS."""
+async def listening(app: Application, **more: Any):
+    """Listen on a port with ``app`` behind TLS."""
     context = more.pop("context", certificates_of_this_machine().contexts.clients)
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(
-        lambda: TlsStream(above, context, notice=NOTICE, **more), "127.0.0.1", 0
-    )
+    server = await loop.create_server(lambda: TlsStream(app, context, notice=NOTICE, **more), "127.0.0.1", 0)
     yield server.sockets[0].getsockname()[1]
     server.close()
-    if above.transport is not None:
-        above.transport.abort()
-        await until(lambda: above.lost)
+    if app.transport is not None:
+        app.transport.abort()
+        await until(lambda: app.lost)
 
 
 async def dial(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """OpenSSL as the event loop has it."""
+    """Connect with the event loop's own TLS."""
     context = certificates_of_this_machine().contexts.dialling
     return await asyncio.open_connection("127.0.0.1", port, ssl=context)
 
@@ -94,33 +92,33 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
 
 @pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest) -> Iterator[Callable[[Callable[[], Awaitable[None]]], None]]:
-    return lambda story: request.param(story())
+    return lambda scenario: request.param(scenario())
 
 
-def test_talk_of_any_length_in_both_directions(run) -> None:
-    """Also what was said before the handshake was done."""
+def test_data_of_any_length_passes_in_both_directions(run) -> None:
+    """This includes data written before the handshake has completed."""
 
     async def scenario() -> None:
-        above = Above()
-        async with listening(above) as port:
+        app = Application()
+        async with listening(app) as port:
             reader, writer = await dial(port)
             for length in (1, 16_384, 16_385, 1_000_000):
-                above.heard = b""
+                app.heard = b""
                 text = bytes(range(256)) * (length // 256) + b"x" * (length % 256)
                 writer.write(text)
-                await until(lambda text=text: len(above.heard) >= len(text))
-                assert above.heard == text
-                above.transport.write(text)
+                await until(lambda text=text: len(app.heard) >= len(text))
+                assert app.heard == text
+                app.transport.write(text)
                 assert await reader.readexactly(length) == text
             await hang_up(writer)
 
     run(scenario)
 
 
-def test_words_before_the_handshake_wait_for_it(run) -> None:
-    """A server that is full says so at once, and closes."""
+def test_writes_before_the_handshake_are_buffered(run) -> None:
+    """A server at its connection limit writes its error at once, and closes."""
 
-    class Full(Above):
+    class Full(Application):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)
             self.transport.write(b"-ERR ")
@@ -130,81 +128,82 @@ def test_words_before_the_handshake_wait_for_it(run) -> None:
             assert self.transport.get_write_buffer_size() == 11
 
     async def scenario() -> None:
-        above = Full()
-        async with listening(above) as port:
+        app = Full()
+        async with listening(app) as port:
             reader, writer = await dial(port)
             assert await reader.read() == b"-ERR full\r\n"
             await hang_up(writer)
-            await until(lambda: above.lost == [None])
+            await until(lambda: app.lost == [None])
 
     run(scenario)
 
 
-def test_either_direction_ends_alone(run) -> None:
-    """An error is read only if the rest of the request is still taken."""
+def test_half_close_leaves_the_other_direction_open(run) -> None:
+    """A client reads an error reply only if the server still accepts the rest of its request."""
 
     async def scenario() -> None:
-        above, dialling = Above(), Above(stays=True)
-        async with listening(above) as port:
+        app, dialling = Application(), Application(stays=True)
+        async with listening(app) as port:
             context = certificates_of_this_machine().contexts.dialling
             loop = asyncio.get_running_loop()
             await loop.create_connection(
                 lambda: TlsStream(dialling, context, host="127.0.0.1"), "127.0.0.1", port
             )
             dialling.transport.write(b"a long")
-            await until(lambda: above.heard == b"a long")
-            above.transport.write(b"too long")
-            above.transport.write_eof()
-            above.transport.write(b"not sent")
+            await until(lambda: app.heard == b"a long")
+            app.transport.write(b"too long")
+            app.transport.write_eof()
+            app.transport.write(b"not sent")
             await until(lambda: dialling.ended)
             assert dialling.heard == b"too long"
             dialling.transport.write(b" request")
-            await until(lambda: above.heard == b"a long request")
-            assert not above.lost
+            await until(lambda: app.heard == b"a long request")
+            assert not app.lost
             dialling.transport.close()
-            await until(lambda: above.ended and above.lost == [None] == dialling.lost)
+            await until(lambda: app.ended and app.lost == [None] == dialling.lost)
 
     run(scenario)
 
 
-def test_reader_that_is_slow_holds_up_the_writer(run) -> None:
+def test_slow_reader_applies_backpressure(run) -> None:
     async def scenario() -> None:
-        above = Above()
-        async with listening(above) as port:
+        app = Application()
+        async with listening(app) as port:
             reader, writer = await dial(port)
             writer.write(b"x")
-            await until(lambda: above.heard)
-            above.transport.write(bytes(30_000_000))
-            assert above.pauses == ["pause"]
-            assert above.transport.get_write_buffer_size() > 1_000_000
+            await until(lambda: app.heard)
+            app.transport.write(bytes(30_000_000))
+            assert app.pauses == ["pause"]
+            assert app.transport.get_write_buffer_size() > 1_000_000
             await reader.readexactly(30_000_000)
-            await until(lambda: above.pauses == ["pause", "resume"])
+            await until(lambda: app.pauses == ["pause", "resume"])
             await hang_up(writer)
 
     run(scenario)
 
 
 @pytest.mark.parametrize("words", [b"*1\r\n$4\r\nPING\r\n", b"GET / HTTP/1.1\r\n\r\n", b""])
-def test_client_without_tls_is_told(run, words: bytes) -> None:
-    """In its own protocol; one that waits for us to begin, after a while."""
+def test_client_without_tls_gets_a_plaintext_error(run, words: bytes) -> None:
+    """The error is in the client's protocol. A client that waits for the server to begin gets it after a
+    timeout."""
 
     async def scenario() -> None:
-        above = Above()
-        async with listening(above, handshake_s=0.05 if not words else 60) as port:
+        app = Application()
+        async with listening(app, handshake_s=0.05 if not words else 60) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(words)
             assert await reader.read() == NOTICE
-            # What comes later is dropped, and costs nobody the answer.
+            # Later input is dropped, and does not make the client lose the error.
             writer.write(words)
             await hang_up(writer)
-            await until(lambda: above.lost)
-            assert [str(error) for error in above.lost] == ["it does not speak TLS"]
-            assert above.heard == b""
+            await until(lambda: app.lost)
+            assert [str(error) for error in app.lost] == ["it does not speak TLS"]
+            assert app.heard == b""
 
     run(scenario)
 
 
-def test_server_without_tls_is_noticed(run) -> None:
+def test_server_without_tls_is_detected(run) -> None:
     async def scenario() -> None:
         async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(b"220 mail.example ESMTP\r\n")
@@ -213,26 +212,26 @@ def test_server_without_tls_is_noticed(run) -> None:
 
         server = await asyncio.start_server(greet, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        above = Above()
+        app = Application()
         context = certificates_of_this_machine().contexts.dialling
         loop = asyncio.get_running_loop()
-        await loop.create_connection(lambda: TlsStream(above, context, host="127.0.0.1"), "127.0.0.1", port)
-        await until(lambda: above.lost)
-        assert isinstance(above.lost[0], TlsError)
-        assert str(above.lost[0]) == "it does not speak TLS"
+        await loop.create_connection(lambda: TlsStream(app, context, host="127.0.0.1"), "127.0.0.1", port)
+        await until(lambda: app.lost)
+        assert isinstance(app.lost[0], TlsError)
+        assert str(app.lost[0]) == "it does not speak TLS"
         server.close()
 
     run(scenario)
 
 
-def test_each_side_tells_why_it_refuses_the_other(run) -> None:
-    """By the alert, which reaches the other side although that has sent on."""
+def test_each_side_reports_why_the_handshake_was_refused(run) -> None:
+    """The TLS alert carries the reason, and arrives even if the other side has kept sending."""
 
     async def scenario() -> None:
-        above = Above()
+        app = Application()
         strict = certificates_of_this_machine("require").contexts
         ours = certificates_of_this_machine().contexts
-        async with listening(above, context=strict.clients) as port:
+        async with listening(app, context=strict.clients) as port:
             context = ssl.create_default_context()
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
@@ -240,29 +239,29 @@ def test_each_side_tells_why_it_refuses_the_other(run) -> None:
             with pytest.raises(ssl.SSLError) as caught:
                 await reader.read()
             assert reason_of(caught.value) == "it aborted the TLS handshake: certificate required"
-            await until(lambda: above.lost)
-            assert str(above.lost[0]) == "it has no certificate, and one is required"
-        above, dialling = Above(), Above()
-        async with listening(above) as port:
+            await until(lambda: app.lost)
+            assert str(app.lost[0]) == "it has no certificate, and one is required"
+        app, dialling = Application(), Application()
+        async with listening(app) as port:
             loop = asyncio.get_running_loop()
             await loop.create_connection(
                 lambda: TlsStream(dialling, ours.dialling, host="db1"), "127.0.0.1", port
             )
-            await until(lambda: dialling.lost and above.lost)
+            await until(lambda: dialling.lost and app.lost)
             assert "certificate is not valid for 'db1'" in str(dialling.lost[0])
-            assert str(above.lost[0]) == "it aborted the TLS handshake: bad certificate"
+            assert str(app.lost[0]) == "it aborted the TLS handshake: bad certificate"
 
     run(scenario)
 
 
-def test_handshake_that_stops_is_given_up(run) -> None:
+def test_stalled_handshake_times_out(run) -> None:
     async def scenario() -> None:
-        above = Above()
-        async with listening(above, handshake_s=0.05) as port:
+        app = Application()
+        async with listening(app, handshake_s=0.05) as port:
             with socket.create_connection(("127.0.0.1", port)) as client:
                 client.sendall(b"\x16\x03\x01\x02\x00")
-                await until(lambda: above.lost)
-            assert [str(error) for error in above.lost] == ["the TLS handshake took too long"]
+                await until(lambda: app.lost)
+            assert [str(error) for error in app.lost] == ["the TLS handshake took too long"]
 
     run(scenario)
 
@@ -296,28 +295,29 @@ class Wire(asyncio.Transport):
     cuts=st.lists(st.integers(1, 20_000), min_size=1, max_size=6),
     damage=st.none() | st.tuples(st.integers(0, 5_000), st.binary(min_size=1, max_size=40)),
 )
-def test_stream_is_the_same_however_it_is_cut(
+def test_stream_is_the_same_however_it_is_fragmented(
     texts: list[bytes], cuts: list[int], damage: tuple[int, bytes] | None
 ) -> None:
-    """Damaged anywhere, it gives a part of what was said, and then an error."""
+    """If it is damaged anywhere, the application gets a prefix of the data, and then the connection is
+    lost."""
 
     async def scenario() -> None:
-        above, wire = Above(), Wire()
+        app, wire = Application(), Wire()
         contexts = certificates_of_this_machine().contexts
-        stream = TlsStream(above, contexts.clients, notice=NOTICE)
+        stream = TlsStream(app, contexts.clients, notice=NOTICE)
         stream.connection_made(wire)
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = contexts.dialling.wrap_bio(incoming, outgoing, server_hostname="localhost")
-        left = list(texts)
+        unsent = list(texts)
         for _ in range(4):
             with suppress(ssl.SSLError):
                 client.do_handshake()
-                while left:
-                    text = left[0]
+                while unsent:
+                    text = unsent[0]
                     assert client.write(text[:16_384]) == len(text[:16_384])
-                    left[0] = text[16_384:]
-                    if not left[0]:
-                        left.pop(0)
+                    unsent[0] = text[16_384:]
+                    if not unsent[0]:
+                        unsent.pop(0)
             data = outgoing.read()
             if damage is not None and len(data) > damage[0]:
                 data = data[: damage[0]] + damage[1] + data[damage[0] :]
@@ -329,11 +329,11 @@ def test_stream_is_the_same_however_it_is_cut(
             incoming.write(wire.sent)
             wire.sent = b""
         whole = b"".join(texts)
-        assert whole.startswith(above.heard)
+        assert whole.startswith(app.heard)
         if damage is None:
-            assert above.heard == whole
+            assert app.heard == whole
         stream.connection_lost(None)
-        assert len(above.lost) == 1
+        assert len(app.lost) == 1
 
     asyncio.run(scenario())
 
@@ -352,7 +352,10 @@ def test_large_messages_do_not_grow_the_buffers_of_openssl() -> None:
 
     async def scenario() -> None:
         contexts, text = certificates_of_this_machine().contexts, bytes(range(251)) * 4000
-        ends = [TlsStream(Above(), contexts.dialling, host="localhost"), TlsStream(Above(), contexts.clients)]
+        ends = [
+            TlsStream(Application(), contexts.dialling, host="localhost"),
+            TlsStream(Application(), contexts.clients),
+        ]
         for end in ends:
             end._incoming, end._outgoing = Watched(end._incoming), Watched(end._outgoing)
             end.connection_made(Wire())

@@ -1,4 +1,4 @@
-"""The thread for blocking work: in order, and every end is told."""
+"""The thread for blocking work: jobs run in order, and every outcome is reported."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sadik.env.worker import ThreadWorker
 
 
 def test_the_thread_worker_runs_in_order_and_reports_errors_on_the_loop() -> None:
-    """The one thread of a node: results come back on the event loop."""
+    """A node has one such thread. Results are delivered on the event loop."""
 
     async def run() -> list[object]:
         loop = asyncio.get_running_loop()
@@ -29,7 +29,7 @@ def test_the_thread_worker_runs_in_order_and_reports_errors_on_the_loop() -> Non
 
         worker.submit(lambda: None, note("first"))
         worker.submit(failing, note("second"))
-        # Not an OSError, and told as one: the thread goes on, and nobody waits for ever.
+        # Other exceptions are reported as an OSError too, so the thread survives and no caller waits forever.
         worker.submit(wrong, note("third"))
         worker.submit(lambda: None, lambda error: finished.set())
         await finished.wait()
