@@ -99,7 +99,7 @@ class ReplyModel:
 
 
 def on_own_keys(words: tuple[bytes, ...], number: int) -> tuple[bytes, ...]:
-    """A command, moved to the keys of one client."""
+    """The command with its keys prefixed by a client's number."""
     if words[0] in (b"ECHO", b"SELECT"):
         return words
     last = len(words) if words[0] in (b"MGET", b"DEL") else 2
@@ -107,7 +107,7 @@ def on_own_keys(words: tuple[bytes, ...], number: int) -> tuple[bytes, ...]:
 
 
 async def converse(world: World, data: bytes, size: int, seed: int) -> bytes:
-    """Send pieces, and read ``size`` bytes of replies in pieces, through a socket with little room."""
+    """Send ``data`` in pieces, and read ``size`` bytes of replies through a small receive buffer."""
     rng = random.Random(seed)
     connected = socket.socket()
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 15)

@@ -1,7 +1,7 @@
-"""Every shared command answers byte for byte as Redis does: generated sequences on both, RESP2 and RESP3.
+"""Differential tests: shared commands reply byte for byte as Redis does, in RESP2 and RESP3.
 
-Where Sadik differs on purpose, ``DIFFERENCES`` says how and why, and is checked on both sides too.
-Skipped where no redis-server 7.0 is installed.
+Generated command sequences run on both servers. ``DIFFERENCES`` lists where and why Sadik differs on purpose,
+and is checked against both servers too. Skipped if no redis-server 7.0 is installed.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ pytestmark = [
     pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed"),
 ]
 
-FAR_MS = 9_000_000_000_000
-"""A time of the 23rd century: no expiry of the tests comes near it."""
+DISTANT_FUTURE_MS = 9_000_000_000_000
+"""A time in the 23rd century, which no test ever reaches."""
 
 CLOCK_SLACK_MS = 5_000
 """Largest difference of the two clocks in replies that depend on them."""
@@ -57,8 +57,8 @@ def sadik(sadik: Harness) -> Harness:
     return sadik
 
 
-# Generated sequences. Times to live are either long (and all different, so that GT and LT never depend on a
-# millisecond) or past.
+# Generated sequences. TTLs are either long (and all different, so that GT and LT never depend on a
+# millisecond) or in the past.
 
 KEYS = [b"", b"a", b"b", b"user:1", b"\x00\xff\r\n"]
 VALUES = [b"", b"x", b"hello world", b"10", b"\r\n$-1\r\n", b"\x00\x01\xfe\xff" * 5]
@@ -100,8 +100,8 @@ class Times:
         if word.upper() in (b"PX", b"PEXPIRE", b"PSETEX"):
             return b"%d" % (ahead_s * 1000)
         if word.upper() in (b"EXAT", b"EXPIREAT"):
-            return b"%d" % (FAR_MS // 1000 + step)
-        return b"%d" % (FAR_MS + step * 1000 + self.used % 7)
+            return b"%d" % (DISTANT_FUTURE_MS // 1000 + step)
+        return b"%d" % (DISTANT_FUTURE_MS + step * 1000 + self.used % 7)
 
 
 def _time(draw: st.DrawFn, times: Times, word: bytes) -> bytes:
@@ -160,7 +160,7 @@ def commands(draw: st.DrawFn, times: Times) -> list[bytes]:
         words = [draw(st.sampled_from([b"0", b"x", b"1x"]))]
         for word in draw(st.lists(st.sampled_from([b"MATCH", b"COUNT", b"TYPE", b"FOO"]), max_size=3)):
             operand = {b"MATCH": b"?", b"TYPE": draw(st.sampled_from([b"string", b"hash", b"foo"]))}.get(word)
-            # A count too small would make the number of pages show.
+            # With a small count, the different paging of the two servers would show.
             words += [word, operand or draw(st.sampled_from([b"1000", b"0", b"-1", b"a"]))]
         words += [] if b"COUNT" in words else [b"COUNT", b"1000"]
     elif name in (b"FLUSHDB", b"FLUSHALL"):
@@ -187,7 +187,7 @@ def commands(draw: st.DrawFn, times: Times) -> list[bytes]:
 @st.composite
 def sequences(draw: st.DrawFn) -> list[list[bytes]]:
     times = Times()
-    # Ended by EXEC twice: a batch that is still open shows, and the connection is as it was.
+    # Ends with two EXECs, which reveal an open transaction and restore the connection's state.
     body = draw(st.lists(commands(times), min_size=1, max_size=25))
     return [*body, [b"EXEC"], [b"EXEC"], [b"SELECT", b"0"], [b"MGET", *KEYS]]
 
@@ -221,21 +221,21 @@ UNORDERED = (b"KEYS", b"SCAN")
 TIMED = (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME")
 
 
-def _compare(done: list[list[bytes]], actual: bytes, expected: bytes) -> None:
-    """Equal bytes, apart from the order of keys and the running of the clock."""
-    names = {command[0].upper() for command in done[-1:]}
-    if done[-1][0].upper() == b"EXEC":
-        names = {command[0].upper() for command in done}
+def _compare(history: list[list[bytes]], actual: bytes, expected: bytes) -> None:
+    """Require equal bytes, except for the order of keys and the drift between the clocks."""
+    names = {command[0].upper() for command in history[-1:]}
+    if history[-1][0].upper() == b"EXEC":
+        names = {command[0].upper() for command in history}
     if not names.isdisjoint(UNORDERED):
         own, theirs = sorted(actual.split(b"\r\n")), sorted(expected.split(b"\r\n"))
     else:
         own, theirs = actual.split(b"\r\n"), expected.split(b"\r\n")
     if not names.isdisjoint(TIMED):
-        assert len(own) == len(theirs), (done, actual, expected)
+        assert len(own) == len(theirs), (history, actual, expected)
         for line, other in zip(own, theirs, strict=True):
-            assert line == other or _close(line, other), (done, actual, expected)
+            assert line == other or _close(line, other), (history, actual, expected)
     else:
-        assert own == theirs, (done, actual, expected)
+        assert own == theirs, (history, actual, expected)
 
 
 def _close(actual: bytes, expected: bytes) -> bool:
@@ -313,7 +313,7 @@ multi|flushall|set a 1|dbsize|del a a|exists a|exec|multi|quit now
 def test_connection_and_server_commands_get_the_same_replies(
     redis: Redis, sadik: Harness, protocol: int
 ) -> None:
-    """A written list, because these commands have texts rather than arguments."""
+    """A handwritten list, because these commands take fixed keywords rather than generated arguments."""
     client_id = integer(redis("CLIENT", "ID")) or 0
     while sadik.session.id < client_id:
         sadik("QUIT")
@@ -321,7 +321,7 @@ def test_connection_and_server_commands_get_the_same_replies(
     for row in SESSIONS.strip().splitlines():
         for line in [f"hello {protocol}", *row.split("|")]:
             words = shlex.split(line)
-            # The one difference that is meant: the version that clients are told.
+            # The one intended difference: the version that is reported to clients.
             expected = redis(*words).replace(b"$6\r\n7.0.15", b"$5\r\n7.4.0")
             actual = sadik(*words)
             if words[:2] == ["config", "get"]:
@@ -331,8 +331,8 @@ def test_connection_and_server_commands_get_the_same_replies(
                 assert actual == expected, line
 
 
-def test_settings_take_and_refuse_the_same_values(redis: Redis, sadik: Harness) -> None:
-    """Every setting that CONFIG SET takes, with values of every kind."""
+def test_settings_accept_and_refuse_the_same_values(redis: Redis, sadik: Harness) -> None:
+    """Every setting that CONFIG SET accepts, with values of every kind."""
     values = (
         "bla",
         "-1",
@@ -380,9 +380,9 @@ def test_rows_agree_on_arity_and_key_positions(redis: Redis) -> None:
         assert integer(lines[4] + b"\r\n") == row.arity, row.name
         flags = int(lines[5][1:])
         flag_names = {line[1:].decode() for line in lines[6 : 6 + flags]}
-        # Redis marks what Sadik has no notion of (allow_busy); nothing is claimed that Redis does not.
-        # Of scripts it does not say that they write, and routes them as if they did.
-        # Commands of cluster clients answer while a node loads, and scripts cannot call them.
+        # Redis has flags without a meaning in Sadik (allow_busy), but Sadik sets no flag that Redis lacks.
+        # Redis does not flag scripts as writes, yet routes them as such. Sadik's cluster commands work while
+        # a node loads, and scripts cannot call them.
         own = {"loading", "noscript"} if row.group == "cluster" else set()
         claimed = set(row.flags) - {"no_multi"} - own
         assert claimed <= flag_names | ({"write"} if "eval" in row.name else set()), row.name
@@ -421,41 +421,43 @@ names = st.lists(st.sampled_from(b"abc-]^\\[*.A\x00"), min_size=1, max_size=7).m
 
 
 @settings(max_examples=80, suppress_health_check=list(HealthCheck))
-@given(pattern=patterns, found=st.sets(names, min_size=1, max_size=12))
-@example(pattern=b"[", found={b"a", b"["})
-@example(pattern=b"[^", found={b"a"})
-@example(pattern=b"a[", found={b"a", b"a["})
-@example(pattern=b"[a-", found={b"a", b"-"})
-@example(pattern=b"[\\", found={b"\\", b"a"})
-@example(pattern=b"a\\", found={b"a\\", b"a"})
-def test_patterns_match_what_they_match_in_redis(redis_port: int, pattern: bytes, found: set[bytes]) -> None:
+@given(pattern=patterns, stored_keys=st.sets(names, min_size=1, max_size=12))
+@example(pattern=b"[", stored_keys={b"a", b"["})
+@example(pattern=b"[^", stored_keys={b"a"})
+@example(pattern=b"a[", stored_keys={b"a", b"a["})
+@example(pattern=b"[a-", stored_keys={b"a", b"-"})
+@example(pattern=b"[\\", stored_keys={b"\\", b"a"})
+@example(pattern=b"a\\", stored_keys={b"a\\", b"a"})
+def test_patterns_match_what_they_match_in_redis(
+    redis_port: int, pattern: bytes, stored_keys: set[bytes]
+) -> None:
     """KEYS, SCAN MATCH and CONFIG GET all use the one matcher."""
     redis = Redis(redis_port)
     try:
         replies = redis.pipeline(
             [
                 [b"FLUSHALL"],
-                *([b"SET", name, b""] for name in found),
+                *([b"SET", name, b""] for name in stored_keys),
                 [b"SCAN", b"0", b"COUNT", b"1000", b"MATCH", pattern],
             ]
         )
     finally:
         redis.close()
     matches = matcher(pattern)
-    expected = sorted(name for name in found if matches(name))
+    expected = sorted(name for name in stored_keys if matches(name))
     assert sorted(_bulks(replies[-1])[1:]) == expected
 
 
 def _bulks(reply: bytes) -> list[bytes]:
     """The bulk strings in a reply, in order."""
-    found = []
+    strings = []
     at = 0
     while (at := reply.find(b"$", at)) >= 0:
         end = reply.index(b"\r\n", at)
         length = int(reply[at + 1 : end])
-        found.append(reply[end + 2 : end + 2 + length])
+        strings.append(reply[end + 2 : end + 2 + length])
         at = end + 2 + length
-    return found
+    return strings
 
 
 # Where Sadik answers differently, and why: (why, setup, command, Redis' reply or its beginning, Sadik's).
@@ -528,7 +530,7 @@ def test_differences_are_as_described(
     theirs: bytes,
     ours: bytes,
 ) -> None:
-    """Differences that are not known are faults; these are known."""
+    """An undocumented difference is a bug; these are intended."""
     for line in setup:
         redis(*line)
         sadik(*line)

@@ -1,4 +1,4 @@
-"""Ids of connections are unique in a cluster, and grow."""
+"""Connection ids are unique in a cluster, and increase."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ def test_single_process_counts_from_one() -> None:
     assert [next_id(last, "n1", {"n1"}, NOW_MS) for last in (0, 1)] == [1, 2]
 
 
-def test_ids_differ_and_grow_whatever_the_clock_does() -> None:
-    everywhere = []
+def test_ids_are_unique_and_increasing_whatever_the_clock_does() -> None:
+    all_ids = []
     for member in MEMBERS:
         ids = [0]
         for wall_ms in (0, NOW_MS, NOW_MS, NOW_MS + 1, NOW_MS - 5000):
             ids.append(next_id(ids[-1], member, MEMBERS, wall_ms))
         assert ids == sorted(ids)
-        everywhere += ids[1:]
-    assert len(set(everywhere)) == len(everywhere)
+        all_ids += ids[1:]
+    assert len(set(all_ids)) == len(all_ids)
 
 
-def test_later_connection_of_another_process_has_a_greater_id_that_a_double_holds() -> None:
+def test_ids_increase_across_processes_and_fit_in_a_double() -> None:
     in_2093_ms = 3_900_000_000_000
     assert next_id(0, "n2", MEMBERS, NOW_MS) < next_id(0, "n1", MEMBERS, NOW_MS + 1)
     assert next_id(0, "n2", MEMBERS, in_2093_ms) < 2**53

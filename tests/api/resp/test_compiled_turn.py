@@ -12,30 +12,30 @@ from tests.api.resp_node import OK, bulk
 from tests.frames import module_of
 from tests.node.cluster import Cluster, run
 
-COMPILED_WAY = (
+FAST_PATH_MODULES = (
     *("node/coordinator/batches", "node/coordinator/refusals", "node/coordinator/quorum_errors"),
     *("node/coordinator/differences", "node/coordinator/unanswered", "node/hinted_reads"),
     *("node/vnode", "node/replica", "api/resp/batcher", "storage/log_engine", "comms/peers"),
 )
-"""Files whose Python code is for batches that are not ordinary."""
+"""Modules whose Python code only handles batches that leave the fast path."""
 ROUNDS = 50
 
 
 @pytest.mark.skipif(needs_sources(), reason="the modules are not compiled")
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_ordinary_commands_call_no_step_for_other_batches(nodes: int) -> None:
+def test_ordinary_commands_never_call_the_python_slow_path(nodes: int) -> None:
     calls = Counter()
 
-    def note(frame, event, argument):
+    def count_call(frame, event, argument):
         file = module_of(frame)
-        if event == "call" and file.startswith(COMPILED_WAY):
+        if event == "call" and file.startswith(FAST_PATH_MODULES):
             calls[file, frame.f_code.co_name] += 1
 
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
             client = cluster.connect("n1")
             assert await client.call(b"SET", b"k", b"v") == OK
-            sys.setprofile(note)
+            sys.setprofile(count_call)
             try:
                 for number in range(ROUNDS):
                     assert await client.call(b"SET", b"k%d" % number, b"v") == OK

@@ -1,4 +1,4 @@
-"""A connection after a protocol error: the error arrives, and the socket is not kept for ever."""
+"""Lingering close after a protocol error: the error arrives, and the socket is not kept forever."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TOO_LONG = "Protocol error: invalid bulk length"
 
 
 class Transport(asyncio.Transport):
-    """Keeps in order what is done with it."""
+    """Records the calls made to it, in order."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -74,7 +74,7 @@ def done(connection: RespConnection) -> list[Any]:
     return cast("Transport", connection.transport).done
 
 
-def test_input_after_the_error_is_dropped_until_the_client_ends(connection: RespConnection) -> None:
+def test_input_after_the_error_is_discarded_until_eof(connection: RespConnection) -> None:
     """Closing with unread input resets the connection; the reset would overtake the error."""
     connection.send(b"-ERR\r\n")
     connection.linger_after_replies(TOO_LONG)
@@ -87,8 +87,8 @@ def test_input_after_the_error_is_dropped_until_the_client_ends(connection: Resp
     assert connection.eof_received() is False
 
 
-def test_reply_in_flight_comes_before_the_end(connection: RespConnection) -> None:
-    """A connection that is closed by others meanwhile is owed the answer all the same."""
+def test_reply_in_flight_is_sent_before_the_close(connection: RespConnection) -> None:
+    """Even if another client closes the connection meanwhile, the pending reply is sent."""
     connection.buffer.wait()
     connection.close_after_replies()
     assert done(connection) == []
@@ -98,7 +98,7 @@ def test_reply_in_flight_comes_before_the_end(connection: RespConnection) -> Non
 
 
 def test_lingering_ends_with_the_first_tick_without_input(connection: RespConnection) -> None:
-    """The error may fall just before a tick, so that one does not count."""
+    """The error may occur just before a tick, so the first tick does not count."""
     connection.linger_after_replies(TOO_LONG)
     connection.linger_tick()
     connection.data_received(b"x")
@@ -108,8 +108,8 @@ def test_lingering_ends_with_the_first_tick_without_input(connection: RespConnec
     assert done(connection) == ["eof", "close"]
 
 
-def test_client_that_goes_on_after_the_error_is_closed(connection: RespConnection) -> None:
-    """With the next tick, a second at most: nothing that it sends will ever be answered."""
+def test_client_that_keeps_sending_after_the_error_is_closed(connection: RespConnection) -> None:
+    """At the next tick, within a second: nothing that it sends will ever be answered."""
     connection.linger_after_replies("Protocol error: invalid multibulk length")
     connection.data_received(b"x")
     assert done(connection) == ["eof"]
@@ -127,8 +127,8 @@ def test_client_that_never_stops_sending_its_value_is_closed(connection: RespCon
     assert done(connection) == ["eof", "close"]
 
 
-def test_stopping_node_does_not_wait_for_it(connection: RespConnection) -> None:
-    """A drain closes what lingers as it closes everyone."""
+def test_stopping_node_does_not_wait_for_a_lingering_connection(connection: RespConnection) -> None:
+    """A drain closes lingering connections like all others."""
     connection.linger_after_replies(TOO_LONG)
     connection.close_after_replies()
     assert done(connection) == ["eof", "close"]
@@ -139,12 +139,10 @@ def test_stopping_node_does_not_wait_for_it(connection: RespConnection) -> None:
     [(1 << 20, 20, 20), (2000, 20_000, 0)],
     ids=["large values", "many replies"],
 )
-def test_client_that_reads_after_it_has_sent_all_gets_all_replies(
+def test_client_that_reads_only_after_sending_everything_gets_all_replies(
     value_bytes: int, gets: int, sets: int
 ) -> None:
-    """Most clients send a whole pipeline before they read. A server that stopped reading meanwhile would wait
-    for ever.
-    """
+    """Most clients send a whole pipeline before they read. A server that stopped reading would deadlock."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -168,8 +166,8 @@ def test_client_that_reads_after_it_has_sent_all_gets_all_replies(
     asyncio.run(scenario())
 
 
-def test_client_that_sends_on_and_never_reads_is_cut_off() -> None:
-    """Its requests wait in memory up to the limit for output, then it has the time of the soft limit."""
+def test_client_that_keeps_sending_and_never_reads_is_cut_off() -> None:
+    """Its requests are buffered up to the output limit; then the soft limit's timeout applies."""
 
     async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 1 << 20, "output_soft_bytes_max": 1 << 20})

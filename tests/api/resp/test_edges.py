@@ -16,9 +16,8 @@ MIB = 1 << 20
 
 
 def test_a_large_exec_is_stored_in_batches() -> None:
-    """A pipeline of redis-py is a MULTI by default: behind the first batch each SET of a bulk load would wait
-    for a sync, or for other nodes, of its own.
-    """
+    """A redis-py pipeline is a MULTI by default. Unbatched, each SET of a bulk load after the first batch
+    would wait for its own fsync or replication."""
 
     async def scenario() -> None:
         config = configuration(storage={"sync": "always"}, resp={"batch_bytes_max": 128 << 10})
@@ -34,7 +33,7 @@ def test_a_large_exec_is_stored_in_batches() -> None:
 
 
 def test_a_long_exec_lets_others_have_their_turn() -> None:
-    """DBSIZE keeps the EXEC from being one step. On a node alone none of its commands ever waits."""
+    """DBSIZE keeps the EXEC from running as one step. On a single node none of its commands ever waits."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -52,8 +51,8 @@ def test_a_long_exec_lets_others_have_their_turn() -> None:
     asyncio.run(scenario())
 
 
-def test_who_reads_does_not_wait_for_the_disk_of_others() -> None:
-    """Somebody's SETRANGE fills the commit of a turn; a reader beside it has nothing to wait for."""
+def test_reader_does_not_wait_for_the_fsync_of_another_client() -> None:
+    """One client's SETRANGE fills the commit of a turn; a reader in the same turn has nothing to wait for."""
 
     async def scenario() -> None:
         worker = HandWorker(by_hand=True)
@@ -67,8 +66,8 @@ def test_who_reads_does_not_wait_for_the_disk_of_others() -> None:
     asyncio.run(scenario())
 
 
-def test_who_still_reads_a_reply_is_not_idle() -> None:
-    """A slow line is not the client's silence either: what it sent behind would be lost."""
+def test_client_that_is_still_reading_a_reply_is_not_idle() -> None:
+    """Closing a slow link as idle would lose the commands that the client pipelined after the read."""
 
     async def scenario() -> None:
         clock = HandClock(EPOCH_MS)
@@ -91,15 +90,15 @@ def test_who_still_reads_a_reply_is_not_idle() -> None:
     asyncio.run(scenario())
 
 
-def test_long_name_of_an_option_does_not_hold_up_the_others(sadik: Harness) -> None:
+def test_long_option_name_does_not_block_the_event_loop(sadik: Harness) -> None:
     """Bytes 0x80 to 0x9F take longest: 60 MiB of them stopped the node for four seconds."""
     started_s = time.process_time()
     sadik("SADIK.GET", "k", b"\x80" * (16 * MIB), 1)
     assert time.process_time() - started_s < 0.3
 
 
-def test_reset_uses_up_a_skip() -> None:
-    """RESET gets no reply then, as in Redis: a client would take it for that to the next command."""
+def test_reset_consumes_client_reply_skip() -> None:
+    """RESET then gets no reply, as in Redis: a client would mistake it for the reply to the next command."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -110,8 +109,8 @@ def test_reset_uses_up_a_skip() -> None:
     asyncio.run(scenario())
 
 
-def test_replies_that_are_made_again_take_no_room_twice() -> None:
-    """A refused write runs once more, with those that saw it; what they said before is dropped."""
+def test_replies_of_rerun_commands_count_once_against_the_output_limit() -> None:
+    """A refused write is rerun along with the commands that saw it; their earlier replies are dropped."""
 
     async def scenario() -> None:
         limits = {"output_bytes_max": 64 << 10, "output_soft_bytes_max": 64 << 10}
@@ -128,10 +127,9 @@ def test_replies_that_are_made_again_take_no_room_twice() -> None:
     asyncio.run(scenario())
 
 
-def test_keys_reach_a_client_part_by_part_however_many_there_are() -> None:
-    """A reply beyond all output limits, to one that reads; who does not read is cut off, as ever. In EXEC the
-    reply is one piece.
-    """
+def test_keys_reply_is_streamed_however_large_it_is() -> None:
+    """A client that reads gets a reply beyond all output limits; one that does not read is cut off as usual.
+    Inside EXEC the reply is not streamed."""
 
     async def scenario() -> None:
         limits = {"output_bytes_max": 1 << 20, "output_soft_bytes_max": 256 << 10, "output_soft_ms": 200}

@@ -1,4 +1,4 @@
-"""Commands in exact buckets: the same replies as a node alone, and transactions that are one step."""
+"""Commands in strongly consistent buckets: the same replies as a single node, and atomic transactions."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def comparable(words, reply):
     "keys", [["{t}a", "{t}b", "{t}c"], ["a", "b", "c", "d"]], ids=["one slot", "several"]
 )
 @pytest.mark.parametrize("count", [1, 3, 5])
-def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
+def test_commands_at_any_node_get_the_replies_of_a_single_node(count, keys):
     rng = random.Random(f"{count} {keys}")
     commands = [random_command(rng, keys) for _ in range(700)]
     if keys[0] == "a":
@@ -60,17 +60,17 @@ def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
         commands = [words for words in commands if words[0] not in (b"RENAME", b"RENAMENX", b"SMOVE")]
 
     async def replies(start, count):
-        async with start(count) as one:
-            clients = [one.connect(name) for name in one.names]
-            found = [comparable(words, await rng.choice(clients).call(*words)) for words in commands]
-            if len(one.names) == 3:
-                await at_rest(one)
-                assert records_at(one, "n1") == records_at(one, "n2") == records_at(one, "n3")
-            return found
+        async with start(count) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
+            results = [comparable(words, await rng.choice(clients).call(*words)) for words in commands]
+            if len(cluster.names) == 3:
+                await at_rest(cluster)
+                assert records_at(cluster, "n1") == records_at(cluster, "n2") == records_at(cluster, "n3")
+            return results
 
-    expected, found = run(replies(Cluster, 1)), run(replies(exact_cluster, count))
+    expected, actual = run(replies(Cluster, 1)), run(replies(exact_cluster, count))
     for number, words in enumerate(commands):
-        assert found[number] == expected[number], (number, words)
+        assert actual[number] == expected[number], (number, words)
 
 
 def test_a_pipeline_keeps_its_order():
@@ -78,8 +78,8 @@ def test_a_pipeline_keeps_its_order():
     commands = [random_command(rng, ["{t}a", "{t}b"]) for _ in range(500)]
 
     async def replies(start, count):
-        async with start(count) as one:
-            client = one.connect(one.names[-1])
+        async with start(count) as cluster:
+            client = cluster.connect(cluster.names[-1])
             client.send(b"".join(command(*words) for words in commands))
             return list(map(comparable, commands, await client.wait(len(commands))))
 
@@ -199,16 +199,16 @@ def test_a_script_sees_one_partition():
 @pytest.mark.parametrize(
     "words", ["GET k", "STRLEN k", "SET k 2 NX", "SMEMBERS {k}s", "SPOP {k}none", "SET k 3"]
 )
-def test_an_owner_that_is_cut_off_answers_nothing(words):
-    """It has not noticed the cut yet, and another owner may have taken over."""
+def test_leader_that_is_cut_off_refuses_reads_and_writes(words):
+    """It has not noticed the network partition yet, and another leader may have taken over."""
 
     async def scenario():
         async with exact_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "1")
             await call(cluster, "n1", "SADD", "{k}s", "1")
-            (owner,) = owners_of(cluster, b"k")
-            cluster.cut(owner)
-            reply = await call(cluster, owner, *words.split())
+            (leader,) = owners_of(cluster, b"k")
+            cluster.cut(leader)
+            reply = await call(cluster, leader, *words.split())
             assert reply.startswith(b"-UNAVAILABLE no majority of the partition")
             assert UNKNOWN in reply or words != "SET k 3"
 
@@ -250,14 +250,16 @@ def test_each_job_of_a_queue_is_popped_once():
 
 @pytest.mark.parametrize("start", [Cluster, exact_cluster])
 def test_compare_and_set_has_one_winner(start):
-    """The old values look like options of SET, and must not be taken for them."""
+    """The old values look like options of SET, and must not be mistaken for them."""
 
     async def scenario():
-        async with start(3) as one:
-            clients = [one.connect(name) for name in one.names]
+        async with start(3) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
             for old in (b"nx", b"ex", b"get", b"7"):
                 await clients[0].call(b"SET", b"k", old)
-                calls = (it.call(b"SET", b"k", b"%d" % at, b"IFEQ", old) for at, it in enumerate(clients))
+                calls = (
+                    client.call(b"SET", b"k", b"%d" % at, b"IFEQ", old) for at, client in enumerate(clients)
+                )
                 replies = await asyncio.gather(*calls)
                 assert sorted(replies) == [NIL, NIL, b"+OK\r\n"]
                 assert await clients[1].call(b"GET", b"k") == b"$1\r\n%d\r\n" % replies.index(b"+OK\r\n")

@@ -26,7 +26,9 @@ def keys_of_one_slot(rng: random.Random) -> list[bytes]:
     """A key, keys that have it as their tag, and a key that has its slot by chance."""
     key = b"key-%d" % rng.randrange(10**6)
     slot = digest.key_slot(key)
-    other = next(one for number in count() if digest.key_slot(one := b"other-%d" % number) == slot)
+    other = next(
+        candidate for number in count() if digest.key_slot(candidate := b"other-%d" % number) == slot
+    )
     return [key, b"{%b}:a" % key, b"b:{%b}" % key, other]
 
 
@@ -49,10 +51,10 @@ def draw_request(rng: random.Random, keys: list[bytes]) -> Request:
     return [draw_command()]
 
 
-def play(model: dict[bytes, str], request: Request) -> Any:
-    """The last reply to a request, by the model."""
+def apply_to_model(model: dict[bytes, str], request: Request) -> Any:
+    """The last reply to a request, according to the model."""
     if len(request) > 1:
-        return [play(model, [words]) for words in request[1:-1]]
+        return [apply_to_model(model, [words]) for words in request[1:-1]]
     name, key, *rest = request[0]
     before = model.get(key)
     if name == b"GET":
@@ -77,13 +79,16 @@ async def exchange(rng: random.Random, client: ClusterClient, requests: list[Req
         await asyncio.sleep(rng.choice([0, 0, 0.0003, 0.002]))
     replies = iter((await client.wait(before + len(commands)))[before:])
     answers = [[parse(next(replies))[0] for _ in request] for request in requests]
-    return [next((one for one in some if isinstance(one, Error)), some[-1]) for some in answers]
+    return [
+        next((reply for reply in request_replies if isinstance(reply, Error)), request_replies[-1])
+        for request_replies in answers
+    ]
 
 
 async def follow(
     rng: random.Random, clients: dict[str, ClusterClient], requests: list[Request], nodes: list[str]
 ) -> tuple[list[Any], int]:
-    """The replies to requests that go to ``nodes`` first, and the number of MOVED on the way."""
+    """The replies to requests that are first sent to ``nodes``, and the number of MOVED redirects."""
     replies: list[Any] = [None] * len(requests)
     waiting, redirects = dict(enumerate(nodes)), 0
     for _ in range(_REDIRECTS_MAX):
@@ -122,10 +127,10 @@ def test_each_key_ends_with_its_last_write(seed: int) -> None:
                 chosen = [rng.randrange(len(slots)) for _ in range(rng.choice([1, 3, 8, 30]))]
                 requests = [draw_request(rng, slots[at]) for at in chosen]
                 replies, moved = await follow(rng, clients, requests, [believed[at] for at in chosen])
-                assert replies == [play(model, request) for request in requests], (number, requests)
+                assert replies == [apply_to_model(model, request) for request in requests], (number, requests)
                 redirects += moved
                 await asyncio.sleep(rng.choice([0, 0.6]))
-            keys = [key for some in slots for key in some]
+            keys = [key for slot_keys in slots for key in slot_keys]
             values = parse(await cluster.connect("n1").call(b"MGET", *keys))[0]
             assert values == [model.get(key) for key in keys]
         assert redirects

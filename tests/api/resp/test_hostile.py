@@ -1,10 +1,10 @@
-"""Hostile conversations against the server's protocol objects, over a whole node in memory.
+"""Fuzzing of the server's protocol objects, on a whole in-memory node.
 
-Commands of the whole table with odd arguments, valid and damaged, cut into pieces, from many clients in the
-same turns. The parser alone says how many commands a client has sent and how its input ends
-(``kernels/test_resp_hostile.py`` checks that against its plain twin): so many replies must come, each
-well-formed, and then the error or nothing. Meanwhile an ordinary client works as if it were alone, and when
-the hostile ones are gone no memory stays behind.
+Many clients send, in the same turns, commands from the whole table with odd arguments, valid or mutated, and
+split into pieces. The parser is the oracle for how many commands a client has sent and how its input ends
+(``kernels/test_resp_hostile.py`` checks it against its Python reference). That many well-formed replies must
+arrive, followed by the protocol error if there is one. Meanwhile an ordinary client is unaffected, and no
+memory is retained once the hostile clients have disconnected.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ CHANNELWISE = tuple(name for name, row in table.COMMANDS.items() if row.changes_
 REFUSALS = (b"failed on this connection", b"not allowed inside a transaction")
 SECRET = b"sixteen bytes or more"
 LIMITS = Limits(bulk_bytes_max=64 << 10, request_bytes_max=128 << 10, arguments_max=1000)
-# A command that waits has no answer to count, and a published message would count as an answer.
+# A blocking command has no reply to count, and a published message would be counted as a reply.
 PUSHING = {b"publish", b"spublish", b"monitor"}
 NAMES = sorted({name for name, row in table.COMMANDS.items() if "blocking" not in row.flags} - PUSHING)
 # Without REPLY, SKIP and KILL: silence would leave nothing to count, and a killed client cannot answer.
@@ -85,18 +85,17 @@ def expected_end(data: bytes, given: list[bytes], *, authenticated: bool) -> tup
     replies, subscribed = 0, defaultdict(set)
     for event in events:
         name = event[0].lower()
-        # These answer once for each channel.
-        # A pattern that is too long is refused with all that came with it.
+        # Subscription commands reply once per channel. One overlong pattern refuses the whole command.
         refused = name == b"psubscribe" and max(map(len, event[1:]), default=0) > PATTERN_BYTES_MAX
         refused |= replies < len(given) and any(text in given[replies] for text in REFUSALS)
-        each = authenticated and name in CHANNELWISE and not refused
-        channels = event[1:] if each else []
-        if each and b"un" in name:
+        per_channel = authenticated and name in CHANNELWISE and not refused
+        channels = event[1:] if per_channel else []
+        if per_channel and b"un" in name:
             # Without arguments, it answers for each subscription.
             known = subscribed[name.replace(b"un", b"")]
             channels = channels or [*known]
             known.difference_update(channels)
-        elif each:
+        elif per_channel:
             subscribed[name].update(channels)
         elif name == b"reset" and len(event) == 1:
             subscribed.clear()
@@ -109,12 +108,12 @@ def expected_end(data: bytes, given: list[bytes], *, authenticated: bool) -> tup
 
 
 async def attack(world: World, seed: int, ordinary: Client, *, authenticated: bool) -> None:
-    """One round: clients come together, say what they have to say, and go."""
+    """One round: the clients connect together, send their input, and disconnect."""
     rng = random.Random(seed)
     clients = [(world.connect(), conversation(rng)) for _ in range(CLIENTS)]
     pieces = [(client, piece) for client, data in clients for piece in cut(rng, data)]
     if rng.random() < 0.5:
-        # By pieces of all clients in turn, each client's own in order.
+        # Interleave the pieces of all clients, keeping each client's own in order.
         queues: dict[int, deque[bytes]] = {id(client): deque() for client, _ in clients}
         for client, piece in pieces:
             queues[id(client)].append(piece)
@@ -148,7 +147,7 @@ async def attack(world: World, seed: int, ordinary: Client, *, authenticated: bo
     await world.settle()
     assert all(client.connection.lost for client, _ in clients)
     assert len(world.server.sessions()) == 1
-    # FLUSHALL is among what they send, so the key may be gone; but only wholly.
+    # The clients also send FLUSHALL, so the key may be missing, but never damaged.
     assert await ordinary.call(b"GET", key) in (bulk(value), b"$-1\r\n")
     assert await ordinary.call(b"FLUSHALL") == OK
     while compact(world.node):
@@ -156,7 +155,7 @@ async def attack(world: World, seed: int, ordinary: Client, *, authenticated: bo
 
 
 async def campaign(inputs: int, first_seed: int, *, secret: bytes | None) -> int:
-    """Many rounds against one node; returns how many bytes its memory has grown by after the first ones."""
+    """Run many rounds against one node, and return its memory growth in bytes over the second half."""
     failures: list[dict[str, object]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
     config = configuration(

@@ -14,33 +14,33 @@ from tests.api.resp_node import Client, World, run_with_client, running
 
 
 def test_info_has_the_sections_that_are_asked_for() -> None:
-    """By any case, several at once; the long ones only on demand, as in Redis."""
+    """Names are case-insensitive and can be combined; long sections appear only on demand, as in Redis."""
 
     async def scenario(world: World, client: Client) -> None:
         async def sections(*names: bytes) -> list[str]:
             text = decode(await client.call(b"INFO", *names)).decode()
             return [line[2:] for line in text.splitlines() if line.startswith("# ")]
 
-        plain = await sections()
-        assert await sections(b"default") == plain
-        assert set(await sections(b"ALL")) - set(plain) == {"Commandstats", "Latencystats"}
+        default_sections = await sections()
+        assert await sections(b"default") == default_sections
+        assert set(await sections(b"ALL")) - set(default_sections) == {"Commandstats", "Latencystats"}
         assert await sections(b"everything") == await sections(b"all")
         assert await sections(b"keyspace", b"SERVER", b"server", b"nosuch") == ["Server", "Keyspace"]
-        assert set(await sections(b"default", b"commandstats")) - set(plain) == {"Commandstats"}
+        assert set(await sections(b"default", b"commandstats")) - set(default_sections) == {"Commandstats"}
 
     run_with_client(scenario)
 
 
-@pytest.mark.parametrize("everywhere", ["0.0.0.0", "::"])
-def test_listener_on_every_address_is_not_told_as_the_readers_own_machine(everywhere: str) -> None:
+@pytest.mark.parametrize("wildcard", ["0.0.0.0", "::"])
+def test_wildcard_listener_is_not_advertised_as_loopback(wildcard: str) -> None:
     """--resp 0.0.0.0:7379 and peers on loopback: a client elsewhere would write to its own machine's node."""
-    assert process.advertised_at(Address(everywhere, 7379), Address("127.0.0.1", 7381)) == ""
+    assert process.advertised_at(Address(wildcard, 7379), Address("127.0.0.1", 7381)) == ""
     assert process.advertised_at(Address("127.0.0.1", 7379), Address("127.0.0.1", 7381)) == "127.0.0.1:7379"
-    assert process.advertised_at(Address(everywhere, 7379), Address("10.0.0.1", 7381)) == "10.0.0.1:7379"
+    assert process.advertised_at(Address(wildcard, 7379), Address("10.0.0.1", 7381)) == "10.0.0.1:7379"
 
 
-def test_layout_and_info_tell_of_the_cluster() -> None:
-    """SADIK.LAYOUT is for clients that find their own way; INFO for people and their tools."""
+def test_layout_and_info_describe_the_cluster() -> None:
+    """SADIK.LAYOUT is for clients that do their own routing; INFO is for people and their tools."""
 
     async def scenario() -> None:
         async with running() as world:

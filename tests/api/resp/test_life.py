@@ -1,4 +1,4 @@
-"""The RESP server at a stop, and clients that share a turn."""
+"""RESP server shutdown, and clients that share a turn."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ import asyncio
 from tests.api.resp_node import NIL, OK, HandWorker, command, configuration, running
 
 
-def test_stop_waits_for_held_replies_although_the_last_client_left_before() -> None:
-    """Cause: "no client left" was remembered from whenever it was last so, and a stop that came later did not
-    wait at all. Replies that waited for a sync, or for a slow reader, were lost. Cure: asked at the stop.
-    """
+def test_stop_waits_for_pending_replies_even_if_the_server_was_idle_before() -> None:
+    """Regression: "no clients left" was latched whenever it became true, so a later stop did not wait at all,
+    and replies waiting for an fsync or a slow reader were lost. It is now evaluated at the stop."""
 
     async def scenario() -> None:
         worker = HandWorker(by_hand=True)
@@ -32,10 +31,9 @@ def test_stop_waits_for_held_replies_although_the_last_client_left_before() -> N
     asyncio.run(scenario())
 
 
-def test_reading_beside_a_writer_records_no_bucket() -> None:
-    """Cause: one SET in a turn recorded the buckets of all who read in it, and each costs memory and log for
-    ever; names are free to choose. Cure: a bucket is recorded for those who write to it.
-    """
+def test_read_in_the_same_turn_as_a_write_does_not_register_its_bucket() -> None:
+    """Regression: one SET in a turn registered the buckets of all readers in that turn. Each costs memory and
+    log space forever, and clients choose the names freely. Now only a write registers its bucket."""
 
     async def scenario() -> None:
         async with running() as world:

@@ -1,4 +1,4 @@
-"""Maps of slots, from views of any size."""
+"""Slot maps, built from views of any size."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.api.resp_harness import decode
 from tests.members.layouts import layout_of, nodes_of
 
 NAMES = [node.node for node in nodes_of(5)]
-SOME = st.sets(st.sampled_from(NAMES))
+NODE_SETS = st.sets(st.sampled_from(NAMES))
 
 
 def map_of(
@@ -40,7 +40,7 @@ def layout(nodes: int, partitions: int = 64) -> Layout:
     return layout_of(nodes_of(nodes), partitions)
 
 
-@given(up=SOME, portless=SOME, degraded=SOME, me=st.sampled_from([*NAMES, "stranger"]))
+@given(up=NODE_SETS, portless=NODE_SETS, degraded=NODE_SETS, me=st.sampled_from([*NAMES, "stranger"]))
 def test_every_slot_has_a_master_that_can_be_reached(
     up: set[NodeId], portless: set[NodeId], degraded: set[NodeId], me: NodeId
 ) -> None:
@@ -52,9 +52,9 @@ def test_every_slot_has_a_master_that_can_be_reached(
     assert {owner for _, _, owner in found.ranges} <= set(range(len(found.masters)))
 
 
-@given(down=st.sets(st.sampled_from(NAMES[1:]), max_size=2), degraded=SOME)
+@given(down=st.sets(st.sampled_from(NAMES[1:]), max_size=2), degraded=NODE_SETS)
 def test_master_is_the_node_that_coordinates_updates(down: set[NodeId], degraded: set[NodeId]) -> None:
-    """So no request of a client with the present map is passed on."""
+    """So a client with the current map never has a request forwarded."""
     view = View(1, layout(5), NAMES[0], set(NAMES) - down)
     found = map_of(view, NAMES[0], degraded=degraded)
     expected = [
@@ -76,7 +76,7 @@ def test_node_without_a_layout_serves_all_slots() -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_all_three_replies_tell_the_same(protocol: int) -> None:
+def test_cluster_slots_shards_and_nodes_agree(protocol: int) -> None:
     found = map_of(View(1, layout(5), NAMES[2], NAMES), NAMES[2])
     slots = {(first, last, node[2]) for first, last, node in decode(found.reply("slots", protocol))}
     shards = set()
@@ -84,7 +84,7 @@ def test_all_three_replies_tell_the_same(protocol: int) -> None:
         (node,) = shard[3]
         shards |= {(first, last, node[1]) for first, last in zip(shard[1][::2], shard[1][1::2], strict=True)}
     lines = [line.split() for line in decode(found.reply("nodes", 2)).splitlines()]
-    nodes = {(*map(int, one.split(b"-")), line[0]) for line in lines for one in line[8:]}
+    nodes = {(*map(int, slot_range.split(b"-")), line[0]) for line in lines for slot_range in line[8:]}
     assert slots == shards == nodes
     assert [line[2] for line in lines] == [b"master", b"master", b"myself,master", b"master", b"master"]
     assert found.reply("slots", protocol) is found.reply("slots", protocol)
@@ -97,8 +97,8 @@ def test_map_of_a_hundred_nodes_is_small_and_even() -> None:
     assert set(Counter(found.owners.tolist()).values()) <= {9, 10, 11, 12}
 
 
-@given(up=SOME, partition=st.integers(0, 63))
-def test_the_coordinator_of_a_bucket_that_is_together_has_all_slots(up: set[NodeId], partition: int) -> None:
+@given(up=NODE_SETS, partition=st.integers(0, 63))
+def test_coordinator_of_a_single_partition_bucket_has_all_slots(up: set[NodeId], partition: int) -> None:
     view = View(1, layout(5), NAMES[0], up)
     spread = map_of(view, NAMES[0])
     masters = {master.node: master for master in spread.masters}

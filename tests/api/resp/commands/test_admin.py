@@ -1,4 +1,4 @@
-"""What tools ask of a server: INFO, TIME, MEMORY and their kin."""
+"""Server commands that tools use: INFO, TIME, MEMORY and the like."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ def test_info_gives_whole_sections(sadik: Harness, protocol: int) -> None:
     reply = sadik("INFO")
     assert reply[:1] == (b"=" if protocol == 3 else b"$")
     assert decode(reply).startswith(b"# Server\r\nredis_version:7.4.0\r\n")
-    sections = [one + b"\r\n" for one in decode(reply).removesuffix(b"\r\n").split(b"\r\n\r\n")]
+    sections = [section + b"\r\n" for section in decode(reply).removesuffix(b"\r\n").split(b"\r\n\r\n")]
     assert b"# Keyspace\r\n" in sections
     assert decode(sadik("INFO", "sadik")) == sections[-1]
     assert decode(sadik("INFO", "keyspace", "all")).count(b"# Keyspace") == 1
     assert decode(sadik("INFO", "nosuch")) == b""
 
 
-def test_redis_benchmark_can_read_what_it_asks(sadik: Harness) -> None:
-    """It takes the first two of each of these replies, in RESP2."""
+def test_config_get_replies_have_the_shape_that_redis_benchmark_expects(sadik: Harness) -> None:
+    """It reads the first two elements of each of these replies, in RESP2."""
     assert len(decode(sadik("CONFIG", "GET", "save"))) == 2
     assert len(decode(sadik("CONFIG", "GET", "appendonly"))) == 2
 
@@ -38,6 +38,6 @@ def test_memory_usage_counts_the_record(sadik: Harness) -> None:
 
 
 def test_time_is_the_time_of_the_command(sadik: Harness) -> None:
-    """To the millisecond, which is what the node's clock has."""
+    """With millisecond resolution, like the node's clock."""
     sadik.clock.now_ms = 1_800_000_000_123
     assert decode(sadik("TIME")) == [b"1800000000", b"123000"]

@@ -29,10 +29,12 @@ def test_properties_change_one_by_one(caplog):
                 ("{}".ljust((1 << 16) + 1), b"-LIMIT bucket properties must be at most"),
             ):
                 assert (await bucket("SET", changes)).startswith(start)
-            exact = changed | {"consistent": True, "slots": True}
-            assert await bucket("SET", '{"consistent": true}') == await bucket("GET", name="n3") == exact
+            strong = changed | {"consistent": True, "slots": True}
+            assert await bucket("SET", '{"consistent": true}') == await bucket("GET", name="n3") == strong
             assert b'"consistent":true' in await call(cluster, "n2", "SADIK.LAYOUT")
 
     with caplog.at_level(logging.INFO, LOGGER):
         run(scenario())
-    assert [it.facts["change"] for it in caplog.records if it.name == LOGGER] == ["SADIK.BUCKET SET"] * 3
+    assert [record.facts["change"] for record in caplog.records if record.name == LOGGER] == [
+        "SADIK.BUCKET SET"
+    ] * 3

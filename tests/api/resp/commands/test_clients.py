@@ -1,4 +1,4 @@
-"""CLIENT: who is connected, and who may stay."""
+"""CLIENT: listing and closing connections."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.node.cluster import run
 
 
 def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:
-    """One line a connection; names that would break a line are refused."""
+    """One line per connection; names that would break a line are refused."""
     sadik("SADIK.USE", "my bucket", client=sadik.connect())
     sadik("CLIENT", "SETNAME", "worker")
     assert sadik("CLIENT", "SETINFO", "LIB-NAME", "redis-py") == OK
@@ -34,8 +34,8 @@ def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:
     assert set(needed.split()) <= set(first)
 
 
-def test_client_kill_spares_the_caller_unless_told(sadik: Harness) -> None:
-    """The filter form by default; the old form with an address never."""
+def test_client_kill_skips_the_caller_unless_skipme_is_no(sadik: Harness) -> None:
+    """The filter form skips the caller by default; the old form with an address never does."""
     others = [sadik.connect(), sadik.connect()]
     assert sadik("CLIENT", "KILL", "TYPE", "normal") == b":2\r\n"
     assert [client.transport.closing for client in (sadik.client, *others)] == [False, True, True]
@@ -46,8 +46,8 @@ def test_client_kill_spares_the_caller_unless_told(sadik: Harness) -> None:
     assert sadik.client.transport.closing
 
 
-def test_replies_off_is_not_answered(sadik: Harness) -> None:
-    """Only ON is; and SKIP while off changes nothing."""
+def test_client_reply_off_and_skip_get_no_reply(sadik: Harness) -> None:
+    """Only ON is answered, and SKIP has no effect while replies are off."""
     assert sadik("CLIENT", "REPLY", "SKIP") == b""
     assert sadik.session.reply_mode == "skip"
     assert sadik("CLIENT", "REPLY", "OFF") == b""
@@ -72,40 +72,42 @@ def test_any_process_lists_and_closes_the_connections_of_all() -> None:
             for number, worker in enumerate(workers):
                 await worker("CLIENT", "SETNAME", f"worker{number}")
             await workers[1]("SUBSCRIBE", "news")
-            asker = nodes.caller("n1")
-            *lines, last = await listed(asker)
+            admin = nodes.caller("n1")
+            *lines, last = await listed(admin)
             assert [(int(line["id"]), line["node"]) for line in lines] == sorted(zip(ids, names, strict=True))
-            assert int(last["id"]) == await asker("CLIENT", "ID")
-            assert [one["name"] for one in await listed(asker, "TYPE", "pubsub")] == ["worker1"]
-            (first,) = await listed(asker, "ID", ids[0])
-            assert await asker("CLIENT", "KILL", first["addr"]) == Status("OK")
-            assert (await asker("CLIENT", "KILL", first["addr"])).text == "ERR No such client"
-            assert await asker.run("multi", [["CLIENT", "KILL", "ID", ids[3]]]) == [1]
-            assert await asker("CLIENT", "KILL", "TYPE", "normal") == 3
-            assert [one["name"] for one in await listed(asker)] == ["worker1", ""]
+            assert int(last["id"]) == await admin("CLIENT", "ID")
+            assert [connection_info["name"] for connection_info in await listed(admin, "TYPE", "pubsub")] == [
+                "worker1"
+            ]
+            (first,) = await listed(admin, "ID", ids[0])
+            assert await admin("CLIENT", "KILL", first["addr"]) == Status("OK")
+            assert (await admin("CLIENT", "KILL", first["addr"])).text == "ERR No such client"
+            assert await admin.run("multi", [["CLIENT", "KILL", "ID", ids[3]]]) == [1]
+            assert await admin("CLIENT", "KILL", "TYPE", "normal") == 3
+            assert [connection_info["name"] for connection_info in await listed(admin)] == ["worker1", ""]
 
     run(scenario())
 
 
-def test_kill_tells_of_a_node_that_hangs_and_list_leaves_it_out() -> None:
+def test_kill_reports_a_hanging_node_and_list_omits_it() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
-            asker, *_ = [nodes.caller(name) for name in nodes.names]
+            admin, *_ = [nodes.caller(name) for name in nodes.names]
             nodes.node("n3").peers._served_kinds[Kind.CALLS] = lambda *arguments: None
-            assert [one["node"] for one in await listed(asker)] == ["n1", "n2"]
-            reply = await asker("CLIENT", "KILL", "TYPE", "normal")
+            assert [connection_info["node"] for connection_info in await listed(admin)] == ["n1", "n2"]
+            reply = await admin("CLIENT", "KILL", "TYPE", "normal")
             assert reply.text.startswith("UNAVAILABLE node n3 did not respond; closed 1 connection(s)")
             await nodes.kill("n3")
-            assert await asker("CLIENT", "KILL", "TYPE", "normal") == 0
+            assert await admin("CLIENT", "KILL", "TYPE", "normal") == 0
 
     run(scenario())
 
 
-def test_client_of_redis_cluster_sees_the_connections_of_one_master() -> None:
+def test_redis_cluster_client_sees_only_the_connections_of_its_master() -> None:
     async def scenario() -> None:
         async with slot_cluster(2) as cluster:
-            asker, other = cluster.client("n1"), cluster.client("n2")
-            assert (await asker.ask(b"CLIENT", b"LIST")).count(b"\n") == 1
-            assert await asker.ask(b"CLIENT", b"KILL", b"ID", b"%d" % other.connection.session.id) == 0
+            admin, other = cluster.client("n1"), cluster.client("n2")
+            assert (await admin.ask(b"CLIENT", b"LIST")).count(b"\n") == 1
+            assert await admin.ask(b"CLIENT", b"KILL", b"ID", b"%d" % other.connection.session.id) == 0
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Commands on the port for clients of Redis Cluster."""
+"""Commands on the Redis Cluster port."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ PAIRS = [word for key in KEYS for word in (key, b"v")]
 
 
 async def scanned(client: ClusterClient, count: int) -> list[bytes]:
-    found: list[bytes] = []
+    all_keys: list[bytes] = []
     cursor = b"0"
     while True:
         cursor, keys = await client.ask(b"SCAN", cursor, b"COUNT", b"%d" % count)
-        found += keys
+        all_keys += keys
         if cursor == b"0":
-            return found
+            return all_keys
 
 
 @pytest.mark.parametrize("bucket", [b"0", b"without slots"])
 @pytest.mark.parametrize("portless", [[], ["n2", "n3", "n4"]], ids=len)
-def test_parts_of_all_masters_make_the_whole(bucket: bytes, portless: list[str]) -> None:
+def test_keys_listed_by_all_masters_add_up_to_the_whole_bucket(bucket: bytes, portless: list[str]) -> None:
     """Where no primary has the port, a master lists keys that other nodes hold."""
 
     async def scenario() -> None:
@@ -40,13 +40,13 @@ def test_parts_of_all_masters_make_the_whole(bucket: bytes, portless: list[str])
             assert await plain.call(b"MSET", *PAIRS) == OK
             await cluster.settle()
             owners = await clients["n1"].owners()
-            found: list[bytes] = []
+            all_keys: list[bytes] = []
             for name, client in clients.items():
                 own = await client.ask(b"KEYS", b"*")
                 assert await scanned(client, 1) == await scanned(client, 17) == own != []
                 assert bucket != b"0" or {owners[digest.key_slot(key)] for key in own} == {name}
-                found += own
-            assert sorted(found) == sorted(KEYS)
+                all_keys += own
+            assert sorted(all_keys) == sorted(KEYS)
             assert sum([await client.ask(b"DBSIZE") for client in clients.values()]) == 300
             assert await plain.call(b"DBSIZE") == b":300\r\n"
             assert [await client.call(b"FLUSHDB") for client in clients.values()] == [OK] * len(clients)
@@ -79,10 +79,10 @@ def test_any_node_counts_and_lists_the_keys_of_a_slot() -> None:
 
 def test_node_describes_itself_as_a_master_of_a_cluster() -> None:
     async def scenario() -> None:
-        async with slot_cluster(3) as one:
-            client, plain = one.client("n2"), one.connect("n2")
-            ids = [await one.client(name).ask(b"CLUSTER", b"MYID") for name in one.names]
-            assert [len(one) for one in set(ids)] == [40] * 3
+        async with slot_cluster(3) as cluster:
+            client, plain = cluster.client("n2"), cluster.connect("n2")
+            ids = [await cluster.client(name).ask(b"CLUSTER", b"MYID") for name in cluster.names]
+            assert [len(node_id) for node_id in set(ids)] == [40] * 3
             assert b"%b 127.0.0.1:6002@0 myself,master" % ids[1] in await client.call(b"CLUSTER", b"NODES")
             assert [link[3] for link in await client.ask(b"CLUSTER", b"LINKS")] == [ids[0], ids[2]]
             assert await client.ask(b"CLUSTER", b"REPLICAS", ids[0]) == []
@@ -124,7 +124,7 @@ def test_errors_name_the_cause(words: str, error: str) -> None:
 
 
 def test_each_node_counts_its_own_subscribers() -> None:
-    """A client of Redis Cluster adds up the replies of all nodes."""
+    """A Redis Cluster client adds up the replies of all nodes."""
 
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
@@ -138,7 +138,7 @@ def test_each_node_counts_its_own_subscribers() -> None:
     run(scenario())
 
 
-def test_map_needs_a_log_in_and_keys_need_a_right() -> None:
+def test_slot_map_needs_authentication_and_key_commands_need_permission() -> None:
     async def scenario() -> None:
         async with slot_cluster(1, secret=b"sixteen bytes or more") as cluster:
             client = cluster.client("n1")

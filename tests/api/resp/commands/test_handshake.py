@@ -1,4 +1,4 @@
-"""How a connection begins: passwords, protocols, names; and its way back to the start."""
+"""The connection handshake: passwords, protocol versions, names, and RESET."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ NIL = b"$-1\r\n"
 SECRET = b"sixteen bytes or more"
 
 
-def test_a_password_opens_the_connection() -> None:
-    """Before it only what needs none runs; RESET closes it again."""
+def test_password_authenticates_the_connection() -> None:
+    """Until then, only commands that need no authentication run; RESET deauthenticates."""
     with Harness(password=SECRET) as sadik:
         assert sadik("GET", "k") == b"-NOAUTH Authentication required.\r\n"
         assert sadik("HELLO", 3).startswith(b"-NOAUTH HELLO must be called")
@@ -26,8 +26,8 @@ def test_a_password_opens_the_connection() -> None:
         assert sadik("GET", "k") == NIL
 
 
-def test_a_log_in_names_a_bucket() -> None:
-    """Clients repeat it on each connection of a pool. The bucket is their only database then."""
+def test_user_name_can_select_a_bucket() -> None:
+    """Clients repeat the login on each connection of a pool. The bucket is then their only database."""
     for password in (SECRET, None):
         with Harness(password=password) as sadik:
             session = sadik.session
@@ -55,8 +55,8 @@ def test_a_log_in_names_a_bucket() -> None:
             assert (session.home, session.bucket) == (b"0", b"0")
 
 
-def test_flushall_of_a_log_in_with_a_bucket_leaves_the_others(sadik: Harness) -> None:
-    """To its client that bucket is all that there is."""
+def test_flushall_after_login_to_a_bucket_flushes_only_that_bucket(sadik: Harness) -> None:
+    """To such a client, that bucket is the whole server."""
     sadik("SET", "k", 1)
     sadik("AUTH", "default~carts", "")
     sadik("SET", "k", 2)
@@ -66,8 +66,8 @@ def test_flushall_of_a_log_in_with_a_bucket_leaves_the_others(sadik: Harness) ->
     assert sadik("EXISTS", "k") == b":1\r\n"
 
 
-def test_reset_makes_the_connection_as_new(sadik: Harness) -> None:
-    """Pools hand connections on after it."""
+def test_reset_restores_the_initial_connection_state(sadik: Harness) -> None:
+    """Pools reuse connections after it."""
     for command in (
         ("HELLO", 3, "SETNAME", "x"),
         ("SELECT", 3),

@@ -1,4 +1,4 @@
-"""COMMAND tells of the whole table."""
+"""COMMAND describes the whole command table."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from tests.api.resp_harness import Harness, decode
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_command_tells_the_whole_table(sadik: Harness, protocol: int) -> None:
-    """Ten fields a row; cluster clients read the third to sixth."""
+def test_command_describes_the_whole_table(sadik: Harness, protocol: int) -> None:
+    """Ten fields per row; cluster clients read the third to sixth."""
     sadik("HELLO", protocol)
     rows = decode(sadik("COMMAND"))
     assert decode(sadik("COMMAND", "COUNT")) == len(rows) == len(table.COMMANDS)

@@ -26,7 +26,7 @@ exists a b|hset a b c|spop a|expire a 1|scan 0|exec|xread count 1 streams a b 0 
 
 @needs_redis
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_keys_and_their_uses_are_those_of_redis(redis: Redis, sadik: Harness, protocol: int) -> None:
+def test_getkeys_and_getkeysandflags_match_redis(redis: Redis, sadik: Harness, protocol: int) -> None:
     redis("HELLO", protocol)
     sadik("HELLO", protocol)
     for line in LINES.strip().replace("\n", "|").split("|"):
@@ -36,14 +36,14 @@ def test_keys_and_their_uses_are_those_of_redis(redis: Redis, sadik: Harness, pr
 
 
 @needs_redis
-def test_each_command_tells_the_keys_that_redis_tells(redis: Redis, sadik: Harness) -> None:
+def test_key_specifications_of_each_command_match_redis(redis: Redis, sadik: Harness) -> None:
     names = [row.name for row in with_subcommands(COMMANDS) if specifications(row) and row.name[:4] != "sort"]
     compared = 0
     redis("HELLO", 2)
     both = zip(*(decode(store("COMMAND", "INFO", *names)) for store in (sadik, redis)), strict=True)
     for own, theirs in both:
         if theirs is not None:
-            # Redis explains some of them by notes.
-            assert own[8] == [one[one[0] == b"notes" and 2 :] for one in theirs[8]], own[0]
+            # Redis adds notes to some specifications.
+            assert own[8] == [spec[spec[0] == b"notes" and 2 :] for spec in theirs[8]], own[0]
             compared += 1
     assert compared > 100

@@ -1,4 +1,4 @@
-"""SUBSCRIBE and its like, reply by reply, in both protocols."""
+"""SUBSCRIBE and related commands, reply by reply, in RESP2 and RESP3."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ def test_subscriber_with_resp2_only_listens() -> None:
     asyncio.run(scenario())
 
 
-def test_subscriber_with_resp3_goes_on_with_commands() -> None:
-    """Messages are of a type of their own and come between replies, also in a pipeline."""
+def test_subscriber_with_resp3_can_still_run_commands() -> None:
+    """Messages have their own push type and come between replies, even in a pipeline."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -73,8 +73,8 @@ def test_subscriber_with_resp3_goes_on_with_commands() -> None:
     asyncio.run(scenario())
 
 
-async def listening(cluster: Cluster) -> None:
-    """Let three nodes exchange messages to subscribers, as node processes do from their start on."""
+async def connect_pubsub(cluster: Cluster) -> None:
+    """Connect the nodes' pub/sub services to their peers, as a node process does at startup."""
     for name in cluster.names:
         cluster.connect(name)
         life = cluster.lives[name]
@@ -85,12 +85,12 @@ async def listening(cluster: Cluster) -> None:
         await cluster.heal()
 
 
-def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
-    """Programs on several nodes count each other by them."""
+def test_pubsub_introspection_covers_all_nodes() -> None:
+    """Programs connected to different nodes use it to count each other."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             clients = [cluster.connect(name) for name in cluster.names]
             await clients[1].call(b"SUBSCRIBE", b"news")
             await clients[2].call(b"SUBSCRIBE", b"news")
@@ -98,23 +98,23 @@ def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
             await cluster.connect("n2").call(b"PSUBSCRIBE", b"n*")
             await cluster.connect("n3").call(b"PSUBSCRIBE", b"n*")
             await cluster.connect("n3").call(b"PSUBSCRIBE", b"m*")
-            here = clients[0]
-            assert await here.call(b"PUBSUB", b"NUMSUB", b"news", b"none", b"new") == pubsub_reply(
+            local = clients[0]
+            assert await local.call(b"PUBSUB", b"NUMSUB", b"news", b"none", b"new") == pubsub_reply(
                 *(b"news", 2, b"none", 0, b"new", 1)
             )
-            assert await here.call(b"PUBSUB", b"NUMSUB") == b"*0\r\n"
-            assert set(decode(await here.call(b"PUBSUB", b"CHANNELS"))) == {b"news", b"new"}
-            assert decode(await here.call(b"PUBSUB", b"CHANNELS", b"*s")) == [b"news"]
-            assert await here.call(b"PUBSUB", b"NUMPAT") == b":2\r\n"
-            assert await here.call(b"PUBSUB", b"PATTERNS") == b"*0\r\n"
-            in_batch = [await here.call(*line.split()) for line in (b"MULTI", b"PUBSUB NUMPAT", b"EXEC")]
+            assert await local.call(b"PUBSUB", b"NUMSUB") == b"*0\r\n"
+            assert set(decode(await local.call(b"PUBSUB", b"CHANNELS"))) == {b"news", b"new"}
+            assert decode(await local.call(b"PUBSUB", b"CHANNELS", b"*s")) == [b"news"]
+            assert await local.call(b"PUBSUB", b"NUMPAT") == b":2\r\n"
+            assert await local.call(b"PUBSUB", b"PATTERNS") == b"*0\r\n"
+            in_batch = [await local.call(*line.split()) for line in (b"MULTI", b"PUBSUB NUMPAT", b"EXEC")]
             assert in_batch[2] == b"*1\r\n:2\r\n"
 
             await cluster.isolate("n3")
-            assert await here.call(b"PUBSUB", b"NUMSUB", b"news", b"new") == pubsub_reply(
+            assert await local.call(b"PUBSUB", b"NUMSUB", b"news", b"new") == pubsub_reply(
                 b"news", 1, b"new", 0
             )
-            assert await here.call(b"PUBSUB", b"NUMPAT") == b":1\r\n"
+            assert await local.call(b"PUBSUB", b"NUMPAT") == b":1\r\n"
 
     run(scenario())
 
@@ -126,7 +126,7 @@ def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> No
 
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
             names = [b"task%d" % number for number in range(200)]
             subscriber.send(*[command(word, name) + command(b"UNSUBSCRIBE", b"none") for name in names])
@@ -143,7 +143,7 @@ def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> No
 def test_no_message_overtakes_a_subscription_that_waits_for_its_turn(publisher: str, keeps_one: bool) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             subscriber, worker = cluster.connect("n1"), cluster.connect(publisher)
             await subscriber.call(b"SUBSCRIBE", b"first")
             await subscriber.call(b"UNSUBSCRIBE", b"none" if keeps_one else b"first")
@@ -167,7 +167,7 @@ def test_no_message_overtakes_a_subscription_that_waits_for_its_turn(publisher: 
 def test_a_subscription_gets_no_message_whose_publish_was_answered_before() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             await cluster.connect("n1").call(b"SUBSCRIBE", b"other")
             client = cluster.connect("n1")
             client.send(command(b"PUBLISH", b"task", b"early"), command(b"SUBSCRIBE", b"task"))
@@ -180,7 +180,7 @@ def test_a_subscription_gets_no_message_whose_publish_was_answered_before() -> N
 def test_a_subscription_counts_while_an_earlier_one_waits_for_a_silent_node() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
             cluster.cut("n3")
             subscriber.send(command(b"SUBSCRIBE", b"a"))
@@ -201,7 +201,7 @@ def test_a_subscription_counts_while_an_earlier_one_waits_for_a_silent_node() ->
 def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            await listening(cluster)
+            await connect_pubsub(cluster)
             subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
             cluster.cut("n3")
             subscriber.send(command(b"SUBSCRIBE", b"a"), command(b"PING"))
@@ -239,20 +239,20 @@ def test_sharded_messages_reach_both_ports_of_all_nodes() -> None:
             ]
             for client in subscribers:
                 assert await client.call(b"SSUBSCRIBE", b"a") == pubsub_reply(b"ssubscribe", b"a", 1)
-            ordinary, here = cluster.connect("n2"), cluster.connect("n1")
+            ordinary, local = cluster.connect("n2"), cluster.connect("n1")
             await ordinary.call(b"SUBSCRIBE", b"a")
-            assert await here.call(b"SPUBLISH", b"a", b"1") == b":2\r\n"
+            assert await local.call(b"SPUBLISH", b"a", b"1") == b":2\r\n"
             for line in (b"MULTI", b"INCR n", b"SPUBLISH a 2", b"EXEC"):
-                await here.call(*line.split())
+                await local.call(*line.split())
             script = b"redis.call('incr', KEYS[1]) redis.call('spublish', 'a', 3)"
-            await here.call(b"EVAL", script + b" error('undone')", b"1", b"n")
-            await here.call(b"EVAL", script, b"1", b"n")
-            await here.call(b"PUBLISH", b"a", b"4")
+            await local.call(b"EVAL", script + b" error('undone')", b"1", b"n")
+            await local.call(b"EVAL", script, b"1", b"n")
+            await local.call(b"PUBLISH", b"a", b"4")
             await cluster.pass_s(0.1)
             for client in subscribers:
                 assert client.replies()[1:] == [pubsub_reply(b"smessage", b"a", b"%d" % n) for n in (1, 2, 3)]
             assert ordinary.replies()[1:] == [pubsub_reply(b"message", b"a", b"4")]
-            assert await here.call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 6)
+            assert await local.call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 6)
             assert await cluster.client("n1").call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 2)
 
     run(scenario())

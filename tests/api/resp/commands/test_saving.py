@@ -49,7 +49,7 @@ def test_a_node_without_a_disk_does_not_claim_to_save() -> None:
     run(scenario())
 
 
-def test_a_node_that_dies_meanwhile_is_named() -> None:
+def test_save_names_a_node_that_crashes_before_confirming() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             client, _ = cluster.connect("n1"), cluster.connect("n3")

@@ -1,4 +1,4 @@
-"""CONFIG: what can be set acts, or is said to do nothing; what is wrong is refused in Redis' words."""
+"""CONFIG SET: a setting takes effect or logs that it has none; invalid values get Redis' error messages."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ OK = b"+OK\r\n"
 
 
 def test_defaults_are_values_that_can_be_set(sadik: Harness) -> None:
-    """Tools set back what they have read."""
+    """Tools restore the values that they read."""
     for name, value in DEFAULTS.items():
         assert sadik("CONFIG", "SET", name, value) == OK, name
     assert {name: sadik.server.settings[name] for name in DEFAULTS} == DEFAULTS
 
 
-def test_inert_settings_are_kept_and_said_to_do_nothing(
+def test_inert_settings_are_stored_and_logged_as_having_no_effect(
     sadik: Harness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whoever sets hash-max-ziplist-value must be able to find out that nothing is limited by it."""
+    """An operator who sets hash-max-ziplist-value must be able to find out that it limits nothing."""
     with caplog.at_level(logging.WARNING):
         assert sadik("CONFIG", "SET", "Hash-Max-Ziplist-Value", "1gb", "save", "") == OK
         assert sadik("CONFIG", "SET", "slowlog-max-len", 5) == OK
-    found = decode(sadik("CONFIG", "GET", "hash-max-ziplist-value", "save"))
-    assert found == [b"hash-max-ziplist-value", b"1073741824", b"save", b""]
+    values = decode(sadik("CONFIG", "GET", "hash-max-ziplist-value", "save"))
+    assert values == [b"hash-max-ziplist-value", b"1073741824", b"save", b""]
     assert [record.getMessage() for record in caplog.records] == [
         f"client 127.0.0.1:40001: CONFIG SET {name} is accepted for compatibility, but has no effect"
         for name in ("hash-max-ziplist-value", "save")
@@ -40,8 +40,8 @@ def test_inert_settings_are_kept_and_said_to_do_nothing(
 @pytest.mark.parametrize(
     "name", [name for name in SETTABLE if name not in ("save", "notify-keyspace-events")]
 )
-def test_no_setting_takes_anything(sadik: Harness, name: str) -> None:
-    """A word that is none of its own is refused, and what was given with it is not set either."""
+def test_every_setting_refuses_an_invalid_value(sadik: Harness, name: str) -> None:
+    """The other setting in the same command is not applied either."""
     reply = sadik(
         "CONFIG", "SET", "hz" if name != "hz" else "save", "1 1" if name == "hz" else 20, name, "bla"
     )
@@ -69,13 +69,12 @@ def test_no_setting_takes_anything(sadik: Harness, name: str) -> None:
     ],
 )
 def test_refusals_give_the_reason(sadik: Harness, name: str, value: str, reason: str) -> None:
-    """Redis' own, wherever Redis would refuse."""
+    """The reason is Redis' own, wherever Redis would refuse too."""
     expected = f"-ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}\r\n"
     assert sadik("CONFIG", "SET", name, value) == expected.encode()
 
 
-def test_live_settings_act(sadik: Harness) -> None:
-    """From now on, without a new start."""
+def test_live_settings_take_effect_without_a_restart(sadik: Harness) -> None:
     assert sadik("CONFIG", "SET", "tcp-keepalive", 10, "slowlog-log-slower-than", 0) == OK
     assert [listener._keep_alive_s for listener in sadik.server._listeners] == [10]
     assert sadik.server.instruments.slow_log.is_slow(0)
@@ -84,8 +83,8 @@ def test_live_settings_act(sadik: Harness) -> None:
     assert sadik.server.instruments.slow_log.entries.maxlen == 3
 
 
-def test_fixed_settings_can_only_be_set_to_what_they_are(sadik: Harness) -> None:
-    """An OK that changes nothing would be a lie; asking for what is so is none."""
+def test_fixed_settings_can_be_set_only_to_their_current_value(sadik: Harness) -> None:
+    """An OK that changes nothing would mislead, unless the value is already in effect."""
     assert sadik("CONFIG", "SET", "appendonly", "yes") == OK
     assert b"it cannot be changed at runtime" in sadik("CONFIG", "SET", "value_bytes_max", "1")
     assert sadik.server.settings["value_bytes_max"] == str(16 << 20)

@@ -1,4 +1,4 @@
-"""COMMAND DOCS, and what else tells people of commands: complete, and in agreement with what runs."""
+"""COMMAND DOCS and other command descriptions are complete and agree with the implementation."""
 
 from __future__ import annotations
 
@@ -16,39 +16,39 @@ ROWS = [row for command in COMMANDS.values() for row in (command, *command.subco
 
 
 def test_syntax_is_given_for_every_command_and_no_other() -> None:
-    """HELP takes nothing, whatever the container."""
+    """The HELP subcommands take no arguments and need no entry."""
     assert {row.name for row in ROWS if not row.name.endswith("|help")} == SYNTAX.keys()
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_syntax_agrees_with_arity_and_keys(row: Command) -> None:
-    """A hint that does not fit would make people send what is refused."""
-    taken = arguments(row.name)
+    """A wrong hint would make users send commands that are refused."""
+    declared = arguments(row.name)
     named = row.name.count("|") + 1
-    fewest = named + sum(argument.counts() for argument in taken)
+    fewest = named + sum(argument.counts() for argument in declared)
     if not row.subcommands:
         assert fewest == abs(row.arity)
-        assert (row.arity < 0) == any(varies(argument) for argument in taken) or row.name in (
+        assert (row.arity < 0) == any(varies(argument) for argument in declared) or row.name in (
             "quit",
             "command",
         )
     has_keys = bool(row.first_key or row.count_at) or row.name in ("xread", "xreadgroup")
-    assert has_keys == any(argument.kind == "key" for argument in flat(taken))
+    assert has_keys == any(argument.kind == "key" for argument in flat(declared))
 
 
 def varies(argument: Argument) -> bool:
-    """It may take more than its fewest words."""
+    """Whether the argument can take more than its minimum number of words."""
     sizes = {part.counts() for part in argument.parts}
     uneven = argument.kind == "oneof" and len(sizes) > 1
     return argument.optional or argument.multiple or uneven or any(map(varies, argument.parts))
 
 
-def flat(taken: tuple[Argument, ...]) -> list[Argument]:
-    return [one for argument in taken for one in (argument, *flat(argument.parts))]
+def flat(declared: tuple[Argument, ...]) -> list[Argument]:
+    return [nested for argument in declared for nested in (argument, *flat(argument.parts))]
 
 
 def test_docs_say_what_a_command_does_and_takes(sadik: Harness) -> None:
-    """The fields that redis-cli makes its help and hints of."""
+    """The fields from which redis-cli builds its help and hints."""
     sadik("HELLO", 3)
     docs = decode(sadik("COMMAND", "DOCS", "getex", "sadik.put", "nosuch"))
     assert list(docs) == [b"getex", b"sadik.put"]
@@ -58,7 +58,11 @@ def test_docs_say_what_a_command_does_and_takes(sadik: Harness) -> None:
     assert (expiry[b"type"], expiry[b"flags"]) == (b"oneof", [b"optional"])
     assert expiry[b"arguments"][0] == {b"name": b"seconds", b"type": b"integer", b"token": b"EX"}
     assert expiry[b"arguments"][4] == {b"name": b"persist", b"type": b"pure-token", b"token": b"PERSIST"}
-    assert [one[b"name"] for one in docs[b"sadik.put"][b"arguments"]][:3] == [b"key", b"context", b"value"]
+    assert [argument[b"name"] for argument in docs[b"sadik.put"][b"arguments"]][:3] == [
+        b"key",
+        b"context",
+        b"value",
+    ]
 
 
 def test_everything_that_describes_commands_agrees(sadik: Harness) -> None:
@@ -87,10 +91,15 @@ def test_arguments_are_those_of_redis(tmp_path: Any) -> None:
 
     def shape(described: list[dict[bytes, Any]]) -> list[Any]:
         return [
-            (one[b"type"], one.get(b"token"), one.get(b"flags"), shape(one.get(b"arguments", [])))
-            for one in described
+            (
+                argument[b"type"],
+                argument.get(b"token"),
+                argument.get(b"flags"),
+                shape(argument.get(b"arguments", [])),
+            )
+            for argument in described
             # Only Redis 8.4 has the comparisons of SET.
-            if not one.get(b"token", b"").startswith(b"IF")
+            if not argument.get(b"token", b"").startswith(b"IF")
         ]
 
     names = [

@@ -1,4 +1,4 @@
-"""SLOWLOG: the commands that took long, as they were."""
+"""SLOWLOG: slow commands with their arguments."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.api.resp_node import OK, Client, World, command, run_with_client
 
 
 def test_slow_commands_are_logged() -> None:
-    """One entry for a batch that was slow, whatever its size; no passwords; ids go on after a reset."""
+    """A slow batch of any size gets one entry; passwords are not logged; ids continue after a reset."""
 
     async def scenario(world: World, client: Client) -> None:
         slow = world.server.instruments.slow_log
@@ -25,13 +25,13 @@ def test_slow_commands_are_logged() -> None:
         client.send(command(b"SET", b"k", b"v" * 200) + command(b"GET", b"k") * 9)
         await client.wait(before + 10)
         await client.call(b"MGET", *[b"k%d" % number for number in range(40)])
-        found = decode(await client.call(b"SLOWLOG", b"GET", b"2"))
+        entries = decode(await client.call(b"SLOWLOG", b"GET", b"2"))
         address = client.connection.session.address.encode()
-        assert [entry[1:3] + entry[4:] for entry in found] == [[1_800_000_000, 0, address, b"me"]] * 2
-        assert found[0][3][30:] == [b"k29", b"... (10 more arguments)"]
+        assert [entry[1:3] + entry[4:] for entry in entries] == [[1_800_000_000, 0, address, b"me"]] * 2
+        assert entries[0][3][30:] == [b"k29", b"... (10 more arguments)"]
         batch = [b"SET", b"k", b"v" * 128 + b"... (72 more bytes)", b"... (9 more operations in its batch)"]
-        assert found[1][3] == batch
-        assert found[0][0] == found[1][0] + 1
+        assert entries[1][3] == batch
+        assert entries[0][0] == entries[1][0] + 1
         everything = decode(await client.call(b"SLOWLOG", b"GET", b"-1"))
         assert not any(b"secret" in entry[3] for entry in everything)
         assert await client.call(b"SLOWLOG", b"RESET") == OK

@@ -1,4 +1,4 @@
-"""ACL: who the users are, in the words of Redis."""
+"""ACL: users, listed in Redis' format."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_users_are_listed_with_their_buckets() -> None:
 
 
 def test_categories_are_those_of_the_commands() -> None:
-    """As clients ask for them before they give rights."""
+    """Clients query them before they grant permissions."""
 
     async def scenario(world: World) -> None:
         client = world.connect()

@@ -1,4 +1,4 @@
-"""MONITOR: Redis' lines, the commands of all nodes, rights, and limits."""
+"""MONITOR: Redis' line format, the commands of all nodes, permissions, and limits."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_lines_are_those_of_redis(redis_7_2: Redis, port_of_redis_7_2: int, prot
             client, monitor = world.connect(), world.connect()
             await monitor.call(b"HELLO", protocol)
             await monitoring(monitor)
-            client.send(*(command(*one) for one in commands))
+            client.send(*(command(*arguments) for arguments in commands))
             await client.wait(len(commands))
             await world.settle()
             return seen(monitor)
@@ -85,7 +85,7 @@ def test_a_monitor_and_a_trace_end_independently_and_leave_nothing_behind() -> N
                 assert b"flags=O" in await client.call(b"CLIENT", b"LIST")
                 assert await monitor.call(b"RESET") == b"+RESET\r\n"
                 await client.call(b"GET", b"trace")
-            assert [one.key for one in traced] == [b"both", b"trace"]
+            assert [request.key for request in traced] == [b"both", b"trace"]
             assert seen(monitor) == ['0 client "GET" "both"', '0 client "GET" "monitor"']
             assert not server.executor.taps
             assert client.connection.buffer.is_fast
@@ -102,8 +102,8 @@ def test_a_tenant_sees_only_its_own_bucket() -> None:
             world.node.users.put(Account("bob", 0, password=password, write=(b"carts",)))
             ann, bob, operator, client = (world.connect() for _ in range(4))
             await ann.call(b"AUTH", b"ann", b"a good password")
-            for one in (operator, client):
-                await one.call(b"AUTH", secret)
+            for admin in (operator, client):
+                await admin.call(b"AUTH", secret)
             await client.call(b"SELECT", b"1")
             await monitoring(ann)
             await bob.call(b"AUTH", b"bob", b"a good password")
@@ -130,7 +130,7 @@ def test_a_tenant_sees_only_its_own_bucket() -> None:
     asyncio.run(scenario())
 
 
-def test_long_commands_are_cut_and_a_slow_monitor_is_disconnected() -> None:
+def test_long_commands_are_truncated_and_a_slow_monitor_is_disconnected() -> None:
     async def scenario() -> None:
         limits = {"output_bytes_max": 1 << 20, "output_soft_bytes_max": 1 << 20, "idle_timeout_ms": 1000}
         async with running(configuration(resp=limits)) as world:
@@ -155,7 +155,7 @@ def test_long_commands_are_cut_and_a_slow_monitor_is_disconnected() -> None:
 
 
 @pytest.mark.parametrize("properties", [b"{}", b'{"consistent": true}'])
-def test_each_command_of_each_node_comes_once(properties: bytes) -> None:
+def test_each_command_of_each_node_is_shown_once(properties: bytes) -> None:
     """A script runs at its key's coordinator, perhaps several times. The cluster port shows only its node."""
 
     async def scenario() -> None:
@@ -170,9 +170,9 @@ def test_each_command_of_each_node_comes_once(properties: bytes) -> None:
                 assert (await client.wait(5))[0].startswith(b":")
                 await cluster.pass_s(0.1)
             called = [f'0 client "EVAL" "{SCRIPT.decode()}" "1" "n"', '0 lua "incr" "n"']
-            each = [*called, '0 client "MULTI"', *called, '0 client "EXEC"']
-            each += ['0 client "GET" "n"', '0 client "BLPOP" "q" "0"']
-            assert (seen(whole), seen(local)) == (each * 3, each)
+            per_node = [*called, '0 client "MULTI"', *called, '0 client "EXEC"']
+            per_node += ['0 client "GET" "n"', '0 client "BLPOP" "q" "0"']
+            assert (seen(whole), seen(local)) == (per_node * 3, per_node)
             whole.transport.abort()
             await cluster.pass_s(0.1)
             assert [bool(life.server.executor.taps) for life in cluster.lives.values()] == [
@@ -184,7 +184,7 @@ def test_each_command_of_each_node_comes_once(properties: bytes) -> None:
     run(scenario())
 
 
-def test_lines_come_again_after_a_split_and_dropped_ones_are_counted() -> None:
+def test_monitoring_resumes_after_a_network_partition_and_counts_dropped_lines() -> None:
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
             monitor, client = await monitoring(cluster.connect("n1")), cluster.connect("n2")

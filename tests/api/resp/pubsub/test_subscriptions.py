@@ -1,4 +1,4 @@
-"""PUBLISH, SUBSCRIBE and their like: replies byte by byte, limits, and what nodes tell each other."""
+"""PUBLISH, SUBSCRIBE and related commands: replies byte by byte, limits, and the protocol between nodes."""
 
 from __future__ import annotations
 
@@ -43,103 +43,104 @@ def test_subscriber_that_does_not_read_is_cut_off_and_a_silent_one_stays() -> No
     asyncio.run(scenario())
 
 
-class Side:
-    """The subscriptions of a node with one RESP2 client, which keeps what it is sent."""
+class PubSubNode:
+    """The subscriptions of a node with one RESP2 client, which records what it is sent."""
 
     def __init__(self, name: str = "") -> None:
-        self.got: list[bytes] = []
-        self.pubsub = PubSub({1: SimpleNamespace(closing=False, push=self.got.append)}, name)
+        self.pushed: list[bytes] = []
+        self.pubsub = PubSub({1: SimpleNamespace(closing=False, push=self.pushed.append)}, name)
         self.session = Session(id=1, address="", local_address="", created_ms=0, authenticated=True)
 
 
-def test_nodes_send_messages_only_where_somebody_listens() -> None:
-    """A node says so before it confirms the first subscription, and answers the first message too many."""
+def test_messages_are_sent_only_to_nodes_with_subscribers() -> None:
+    """A node announces its first subscription before confirming it. After its last one has ended, it tells
+    the sender of the next message to stop."""
 
     async def scenario() -> None:
-        two = PeerPair()
-        here, there = Side(), Side()
-        here.pubsub.connect(two.a)
-        there.pubsub.connect(two.b)
-        await two.link()
+        pair = PeerPair()
+        local, remote = PubSubNode(), PubSubNode()
+        local.pubsub.connect(pair.a)
+        remote.pubsub.connect(pair.b)
+        await pair.link()
         sent: list[int] = []
-        send = two.a.send
-        two.a.send = lambda node, kind, request, parts, lane=DATA: (
+        send = pair.a.send
+        pair.a.send = lambda node, kind, request, parts, lane=DATA: (
             sent.append(kind) or send(node, kind, request, parts, lane)
         )
-        here.pubsub.publish(b"c", b"unheard", b"0")
+        local.pubsub.publish(b"c", b"unheard", b"0")
         assert sent == []
         for name in (b"c", b"d"):
-            assert there.pubsub.subscribe(there.session, [name]) == [1]
-            await there.pubsub.until_announced()
+            assert remote.pubsub.subscribe(remote.session, [name]) == [1]
+            await remote.pubsub.until_announced()
             for number in range(3):
-                assert here.pubsub.publish(name, b"%d" % number, b"0") == 0
-            await until(lambda: len(there.got) == 3)
-            assert there.got == [pubsub_reply(b"message", name, b"%d" % number) for number in range(3)]
-            there.got.clear()
-            there.pubsub.leave(there.session)
-            here.pubsub.publish(name, b"too late", b"0")
-            await until(lambda: not here.pubsub.listening)
+                assert local.pubsub.publish(name, b"%d" % number, b"0") == 0
+            await until(lambda: len(remote.pushed) == 3)
+            assert remote.pushed == [pubsub_reply(b"message", name, b"%d" % number) for number in range(3)]
+            remote.pushed.clear()
+            remote.pubsub.leave(remote.session)
+            local.pubsub.publish(name, b"too late", b"0")
+            await until(lambda: not local.pubsub.listening)
             sent.clear()
-            here.pubsub.publish(name, b"unheard", b"0")
+            local.pubsub.publish(name, b"unheard", b"0")
             assert sent == []
-        assert there.got == []
-        await end(two)
+        assert remote.pushed == []
+        await stop_pair(pair)
 
     run(scenario())
 
 
 def test_the_first_subscription_of_a_process_gets_the_messages_of_its_siblings_at_once() -> None:
     async def scenario() -> None:
-        two = PeerPair()
-        here, there = Side(), Side(f"{A}~2")
-        here.pubsub.connect(two.a)
-        there.pubsub.connect(two.b)
-        await two.link()
-        await there.pubsub.until_announced()
-        here.pubsub.publish(b"other", b"unheard", b"0")
+        pair = PeerPair()
+        local, remote = PubSubNode(), PubSubNode(f"{A}~2")
+        local.pubsub.connect(pair.a)
+        remote.pubsub.connect(pair.b)
+        await pair.link()
+        await remote.pubsub.until_announced()
+        local.pubsub.publish(b"other", b"unheard", b"0")
         for _ in range(20):
             await asyncio.sleep(0)
-        there.pubsub.subscribe(there.session, [b"c"])
-        here.pubsub.publish(b"c", b"x", b"0")
-        await until(lambda: bool(there.got))
-        assert there.got == [pubsub_reply(b"message", b"c", b"x")]
-        await end(two)
+        remote.pubsub.subscribe(remote.session, [b"c"])
+        local.pubsub.publish(b"c", b"x", b"0")
+        await until(lambda: bool(remote.pushed))
+        assert remote.pushed == [pubsub_reply(b"message", b"c", b"x")]
+        await stop_pair(pair)
 
     run(scenario())
 
 
-def test_node_of_a_version_without_publish_is_left_alone() -> None:
-    """Its answer confirms the subscription at once, and it is sent no message."""
+def test_node_of_a_version_without_publish_is_sent_no_messages() -> None:
+    """Its response to the announcement lets the subscription be confirmed at once."""
 
     async def scenario() -> None:
-        two = PeerPair()
-        here = Side()
-        here.pubsub.connect(two.a)
-        await two.link()
+        pair = PeerPair()
+        local = PubSubNode()
+        local.pubsub.connect(pair.a)
+        await pair.link()
         async with asyncio.timeout(0.9):
-            assert here.pubsub.subscribe(here.session, [b"c"]) == [1]
-            await here.pubsub.until_announced()
-        assert two.b.statistics().unasked == 1
-        assert here.pubsub.publish(b"c", b"x", b"0") == 1
-        assert here.got == [pubsub_reply(b"message", b"c", b"x")]
-        assert two.a.is_up(B)
-        assert two.b.is_up(A)
+            assert local.pubsub.subscribe(local.session, [b"c"]) == [1]
+            await local.pubsub.until_announced()
+        assert pair.b.statistics().unasked == 1
+        assert local.pubsub.publish(b"c", b"x", b"0") == 1
+        assert local.pushed == [pubsub_reply(b"message", b"c", b"x")]
+        assert pair.a.is_up(B)
+        assert pair.b.is_up(A)
         await asyncio.sleep(0)
-        assert two.b.statistics().unasked == 1
-        assert Kind.PUBLISH not in two.b._delivery.handlers
-        await end(two)
+        assert pair.b.statistics().unasked == 1
+        assert Kind.PUBLISH not in pair.b._delivery.handlers
+        await stop_pair(pair)
 
     run(scenario())
 
 
-async def end(two: PeerPair) -> None:
-    for peers in (two.a, two.b):
+async def stop_pair(pair: PeerPair) -> None:
+    for peers in (pair.a, pair.b):
         await peers.stop()
-    for transport in two.transports:
+    for transport in pair.transports:
         await transport.stop()
 
 
-def test_the_largest_buffer_goes_first_when_all_together_exceed_the_budget():
+def test_client_with_the_largest_buffer_is_evicted_when_the_total_exceeds_the_budget():
     async def scenario():
         async with running(configuration()) as world:
             publisher, *clients = (world.connect() for _ in range(4))

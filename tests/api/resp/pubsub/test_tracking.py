@@ -32,7 +32,7 @@ DIALOGUE = """
 """
 
 
-def gone(*keys: str) -> list[Any]:
+def invalidations(*keys: str) -> list[Any]:
     return [["invalidate", [key]] for key in keys]
 
 
@@ -65,15 +65,15 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
                 for change in (write, "PEXPIRE @ 90000", "DEL @"):
                     await cache.run(way, [[read, key := way + read]], [key])
                     await writer.run("alone", [change.replace("@", key).split()] * 2)
-                    assert await cache.drain() == gone(key)
+                    assert await cache.drain() == invalidations(key)
             await cache("GET", "http")
             await nodes.plain("n1").write(b"0", b"http", b"v", context=None, metadata=b"", options=DEFAULT)
             await writer.pipeline([["SET", "short", 1, "PX", 200], ["SADD", "s", 1], ["PEXPIRE", "s", 200]])
-            assert await cache.drain() == gone("http")
+            assert await cache.drain() == invalidations("http")
             assert await cache("EXISTS", "short", "s", "http") == 3
-            assert sorted(await cache.drain(2.5)) == gone("s", "short")
+            assert sorted(await cache.drain(2.5)) == invalidations("s", "short")
             await writer("FLUSHDB")
-            assert await cache.drain() == (gone("http") if nodes.is_strong else [ALL])
+            assert await cache.drain() == (invalidations("http") if nodes.is_strong else [ALL])
             cache.close()
             await nodes.pass_s(0.02)
             assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
@@ -85,7 +85,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("options", [(), ("BCAST",), ("NOLOOP",)])
-def test_no_race_leaves_an_old_value(bucket: str, options: tuple[str, ...]) -> None:
+def test_no_race_leaves_a_stale_cached_value(bucket: str, options: tuple[str, ...]) -> None:
     async def scenario() -> None:
         async with serving(5, bucket) as nodes:
             rng, cache = random.Random(1), await tracking(nodes, "n5", *options)
@@ -96,15 +96,15 @@ def test_no_race_leaves_an_old_value(bucket: str, options: tuple[str, ...]) -> N
                 for caller, words in rng.sample(steps, 2):
                     await caller.send(words)
                     await asyncio.sleep(rng.uniform(0, 0.002))
-                came = await cache.drain(0.05)
-                raced += None in came
-                assert came[-1] in ("new", *gone(key)), came
+                received = await cache.drain(0.05)
+                raced += None in received
+                assert received[-1] in ("new", *invalidations(key)), received
             assert 10 < raced < 140
 
     run(scenario())
 
 
-def test_caching_counts_for_the_next_command_or_transaction() -> None:
+def test_client_caching_applies_to_the_next_command_or_transaction() -> None:
     async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             for mode, word, keys in (("OPTIN", "YES", "bde"), ("OPTOUT", "NO", "acf")):
@@ -113,14 +113,14 @@ def test_caching_counts_for_the_next_command_or_transaction() -> None:
                 for way in ("alone", "pipeline"):
                     await cache.run(way, [form.split() for form in forms_in(text)])
                     await nodes.caller("n1").pipeline([["SET", key, 1] for key in "abcdef"])
-                    assert await cache.drain() == gone(*keys)
+                    assert await cache.drain() == invalidations(*keys)
 
     run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.deep
-def test_broadcasts_have_each_write_once_and_noloop_spares_the_writer(bucket: str) -> None:
+def test_bcast_reports_each_write_once_and_noloop_skips_own_writes(bucket: str) -> None:
     async def scenario() -> None:
         async with serving(4, bucket) as nodes:
             other = await tracking(nodes, "n2", "BCAST", "PREFIX", "a", "PREFIX", "c")
@@ -130,14 +130,16 @@ def test_broadcasts_have_each_write_once_and_noloop_spares_the_writer(bucket: st
                     await own.run("alone", [["GET", key], ["SET", key, 1], ["INCR", key]])
                     assert await own.drain(0.12) == []
                     await nodes.caller("n3")("DEL", key)
-                    assert await own.drain() == gone(key)
-                    assert await other.drain() == gone(key) * (0 if key[0] == "b" else 3)
+                    assert await own.drain() == invalidations(key)
+                    assert await other.drain() == invalidations(key) * (0 if key[0] == "b" else 3)
 
     run(scenario())
 
 
 @pytest.mark.deep
-def test_a_node_that_may_have_missed_a_notice_invalidates_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_that_may_have_missed_a_notification_invalidates_everything(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             cache, peers = await tracking(nodes, "n1"), nodes.node("n2").peers
@@ -164,7 +166,7 @@ def test_repair_invalidates() -> None:
             await nodes.heal_behind("n3")
             assert await cache.drain() == [ALL]
             await nodes.repair("n3")
-            assert await cache.drain(0.2) == gone("k")
+            assert await cache.drain(0.2) == invalidations("k")
 
     run(scenario())
 
@@ -178,7 +180,7 @@ def test_a_key_without_a_live_primary_is_not_cached() -> None:
             for primary in primaries:
                 await nodes.kill(primary)
             await cache("GET", "k")
-            assert await cache.drain() == gone("k")
+            assert await cache.drain() == invalidations("k")
 
     run(scenario())
 
@@ -224,7 +226,7 @@ def test_no_user_learns_the_keys_of_other_buckets() -> None:
             assert "does not exist" in refusal.text
             await cache.pipeline([["HELLO", 3], ["CLIENT", "TRACKING", "ON", "BCAST"], ["SELECT", 1]])
             await writer.pipeline([["SET", "secret", 1], ["SELECT", 1], ["SET", "own", 1]])
-            assert await cache.drain() == gone("own")
+            assert await cache.drain() == invalidations("own")
             nodes.node("n1").users.put(Account("ann", 2))
             await writer.run("alone", [["SET", "secret", 1]] * 2)
             assert await cache.drain() == [ALL]
@@ -241,9 +243,9 @@ def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             cache, other = await tracking(nodes, "n1"), nodes.caller("n1")
             await other("CONFIG", "SET", "tracking-table-max-keys", 2)
             await cache("MGET", *"abcd")
-            assert await cache.drain() == gone("a", "b")
+            assert await cache.drain() == invalidations("a", "b")
             await cache("GET", "k" * 9400)
-            assert await cache.drain() == gone("c", "d")
+            assert await cache.drain() == invalidations("c", "d")
             assert "tracking_total_keys:1\r" in await other("INFO")
             await cache("MGET", *"abcde")
             assert await cache.drain() == [ALL]
@@ -264,7 +266,9 @@ def test_no_invalidation_comes_between_the_parts_of_a_reply() -> None:
             for _ in range(60):
                 await writer.send(["SET", "k", 1])
                 await asyncio.sleep(0)
-            assert [sorted(one) for one in await cache.drain(0.2) if [one] != gone("k")] == [keys]
+            assert [sorted(reply) for reply in await cache.drain(0.2) if [reply] != invalidations("k")] == [
+                keys
+            ]
 
     run(scenario())
 
@@ -288,7 +292,7 @@ def test_a_waiting_client_gets_invalidations_and_is_unblocked_from_any_node() ->
                     await waiter.send(["EXISTS", "k"], text.split())
                     assert len(await waiter.drain(0.2)) == 1
                     await other("SET", "k", 1)
-                    assert await waiter.drain() == gone("k")
+                    assert await waiter.drain() == invalidations("k")
                     assert await other.pipeline([["CLIENT", "UNBLOCK", number, *reason]] * 2) == [1, 0]
                     assert await waiter.drain() == [reply]
 

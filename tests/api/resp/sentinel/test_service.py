@@ -1,4 +1,4 @@
-"""Nodes answer the questions of Redis Sentinel's clients, and agree on a master that serves."""
+"""Nodes serve Redis Sentinel clients, and agree on a master that can serve requests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HOLD_S = 1.5
 
 @pytest.fixture(autouse=True)
 def short_hold(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The heartbeats of ten virtual seconds take long."""
+    """Simulating the heartbeats of ten virtual seconds would be slow."""
     monkeypatch.setattr(sentinel_election, "HOLD_NS", int(HOLD_S * 1e9))
 
 
@@ -44,7 +44,7 @@ def fields_of(reply: list[str]) -> dict[str, str]:
 
 
 class Sentinels(Cluster):
-    """A cluster whose nodes are Sentinels, apart from those in ``earlier``."""
+    """A cluster whose nodes are Sentinels, except those in ``earlier``, which act like an earlier version."""
 
     earlier: Collection[str] = ()
 
@@ -68,9 +68,9 @@ class Sentinels(Cluster):
         return await self.caller(node)("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
 
     async def masters(self, *nodes: str, name: str = NAME) -> list[str | None]:
-        """The master that each node names; by default all nodes that run are asked."""
-        found = [await self.address_at(node, name) for node in nodes or sorted(self.lives)]
-        return [address and f"n{int(address[1]) - 6000}" for address in found]
+        """The master that each node names; by default all running nodes are asked."""
+        addresses = [await self.address_at(node, name) for node in nodes or sorted(self.lives)]
+        return [address and f"n{int(address[1]) - 6000}" for address in addresses]
 
     async def subscriber(self, node: str) -> Caller:
         client = self.caller(node)
@@ -87,25 +87,27 @@ async def sentinels(
     advertised: Mapping[str, Address] | None = None,
     **options: Any,
 ) -> AsyncIterator[Sentinels]:
-    one = Sentinels(count, engine="log", **options)
-    one.earlier = earlier
-    for name, config in one.configs.items():
+    cluster = Sentinels(count, engine="log", **options)
+    cluster.earlier = earlier
+    for name, config in cluster.configs.items():
         own = {"resp": (resp or {}).get(name, config.resp), "advertise": (advertised or {}).get(name)}
-        one.configs[name] = replace(config, insecure=True, **own)
-    async with one:
-        await one.wait_until(lambda: not any(life.node.health.demoted_nodes for life in one.lives.values()))
-        yield one
+        cluster.configs[name] = replace(config, insecure=True, **own)
+    async with cluster:
+        await cluster.wait_until(
+            lambda: not any(life.node.health.demoted_nodes for life in cluster.lives.values())
+        )
+        yield cluster
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_first_answers_have_all_that_clients_read(protocol: int) -> None:
+def test_discovery_replies_have_all_fields_that_clients_read(protocol: int) -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             client = cluster.caller("n2")
             await client("HELLO", protocol)
             others = list(map(fields_of, await client("SENTINEL", "SENTINELS", NAME)))
             ids = [await cluster.caller(name)("SENTINEL", "MYID") for name in cluster.names]
-            assert [(it["ip"], it["port"], it["flags"], it["runid"]) for it in others] == [
+            assert [(peer["ip"], peer["port"], peer["flags"], peer["runid"]) for peer in others] == [
                 ("127.0.0.1", "6001", "sentinel", ids[0]),
                 ("127.0.0.1", "6003", "sentinel", ids[2]),
             ]
@@ -134,7 +136,7 @@ def test_first_answers_have_all_that_clients_read(protocol: int) -> None:
     run(scenario())
 
 
-def test_forms_of_the_two_protocols() -> None:
+def test_reply_types_in_resp2_and_resp3() -> None:
     async def scenario() -> None:
         async with sentinels(1) as cluster:
             client = cluster.connect("n1")
@@ -163,7 +165,7 @@ def test_errors_name_their_causes() -> None:
     run(scenario())
 
 
-def test_strangers_learn_no_address() -> None:
+def test_unauthenticated_clients_learn_no_address() -> None:
     async def scenario() -> None:
         async with sentinels(1, secret=b"sixteen bytes or more") as cluster:
             client = cluster.caller("n1")
@@ -193,7 +195,7 @@ def test_no_client_can_announce_a_master(way: str) -> None:
 
 
 @pytest.mark.parametrize("fault", ["killed", "silent", "stopped", "degraded"])
-def test_master_changes_once_and_stays_after_the_return(fault: str) -> None:
+def test_master_fails_over_once_and_does_not_fail_back(fault: str) -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             assert await cluster.masters() == ["n1"] * 3
@@ -221,7 +223,7 @@ def test_master_changes_once_and_stays_after_the_return(fault: str) -> None:
     run(scenario())
 
 
-def test_node_that_stops_tells_its_own_subscribers() -> None:
+def test_stopping_master_notifies_its_own_subscribers() -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             await cluster.masters()
@@ -237,7 +239,7 @@ def test_node_that_stops_tells_its_own_subscribers() -> None:
     run(scenario())
 
 
-def test_cluster_without_such_clients_announces_nothing() -> None:
+def test_cluster_without_sentinel_clients_announces_nothing() -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             client = cluster.caller("n2")
@@ -249,7 +251,7 @@ def test_cluster_without_such_clients_announces_nothing() -> None:
     run(scenario())
 
 
-def test_faults_of_other_nodes_leave_the_master() -> None:
+def test_faults_of_other_nodes_do_not_change_the_master() -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             await cluster.masters()
@@ -273,7 +275,7 @@ def test_nodes_agree_although_one_link_is_broken() -> None:
             await cluster.isolate("n1", "n2")
             await client.drain(SETTLE_S)
             assert len({*await cluster.masters()}) == 1
-            # Both ends of the link are passed over, so the third node stays the master.
+            # Both ends of the link are demoted, so the third node stays the master.
             await client.drain(HOLD_S)
             assert await cluster.masters() == ["n3"] * 3
             assert await client.drain(HOLD_S + SETTLE_S) == []
@@ -281,7 +283,7 @@ def test_nodes_agree_although_one_link_is_broken() -> None:
     run(scenario())
 
 
-def test_new_master_is_held_while_degraded_but_not_when_dead() -> None:
+def test_hold_time_keeps_a_degraded_new_master_but_not_a_dead_one() -> None:
     async def scenario() -> None:
         async with sentinels(5) as cluster:
             await cluster.masters()
@@ -297,7 +299,7 @@ def test_new_master_is_held_while_degraded_but_not_when_dead() -> None:
     run(scenario())
 
 
-def test_master_that_is_cut_off_sends_its_clients_away() -> None:
+def test_isolated_master_disconnects_its_clients() -> None:
     async def scenario() -> None:
         async with sentinels(3) as cluster:
             await cluster.masters()
@@ -330,7 +332,7 @@ def test_last_node_is_the_master_if_its_quorums_are_one() -> None:
     run(scenario())
 
 
-def test_both_sides_of_a_split_have_a_master_and_agree_afterwards() -> None:
+def test_both_sides_of_a_network_partition_have_a_master_and_agree_after_healing() -> None:
     async def scenario() -> None:
         async with sentinels(5) as cluster:
             await cluster.masters()
@@ -369,7 +371,7 @@ def test_nodes_of_an_earlier_version_and_spare_nodes_are_never_named() -> None:
     run(scenario())
 
 
-def test_first_answer_waits_for_slow_links() -> None:
+def test_first_reply_waits_for_slow_links() -> None:
     async def scenario() -> None:
         async with sentinels(
             3, peers={"peer_timeout_ms": 5000}, limits={"request_timeout_ms": 5000}
@@ -392,7 +394,7 @@ def test_first_answer_waits_for_slow_links() -> None:
         (RespConfig(sentinel_advertise=Address("proxy", 16379)), None, ["proxy", "16379"]),
     ],
 )
-def test_address_leads_the_client_to_the_node(
+def test_master_address_follows_the_listen_and_advertise_settings(
     resp: RespConfig, peer: Address | None, expected: list[str]
 ) -> None:
     async def scenario() -> None:
@@ -402,7 +404,7 @@ def test_address_leads_the_client_to_the_node(
     run(scenario())
 
 
-def test_loopback_address_is_not_told_to_clients_of_other_machines() -> None:
+def test_loopback_address_is_not_given_to_clients_on_other_machines() -> None:
     async def scenario() -> None:
         public = {name: RespConfig(listen=Address(name, 0)) for name in ("n2", "n3")}
         async with sentinels(3, resp=public) as cluster:
