@@ -1,10 +1,12 @@
-"""Whole nodes in one event loop whose time is a number: real coordinators, replicas, membership and repair
-over the simulator's network and disks that remember what was synced.
+"""A cluster of complete nodes in one event loop, in virtual time.
 
-Time goes on only while nothing is ready to run, so a second costs what is done in it, and a run with the same
-seed is the same run. A node *crashes* without any of its own endings: nothing it sends or writes from that
-moment on reaches anybody, and its links break as those of a killed process do. ``restart`` opens the same
-disk, a copy, or an empty one, in a new run.
+Coordinators, replicas, membership and repair are real. They run on the simulator's network, and on disks that
+track what was synced. Time advances only while nothing is ready to run, so a second costs only the work done
+in it, and runs with the same seed are identical.
+
+A node *crashes* without running any shutdown code: nothing that it sends or writes from then on has an
+effect, and its links break like those of a killed process. ``restart`` starts a new process on the same disk,
+a copy, or an empty one.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ GET, SET = columns.GET, columns.SET
 NO_OPTIONS = RequestOptions()
 _STEP_S = 0.005
 _CLIENT_STEP_S = 0.0005
-_PATIENCE = 20_000
+_CLIENT_STEPS_MAX = 20_000
 _open_hint_engine = partial(open_hint_engine, tables=HINT_TABLES)
 
 T = TypeVar("T")
@@ -71,7 +73,7 @@ class DelayedWorker(SimWorker):
 
 
 class MortalFiles:
-    """A disk as one process sees it: dead, it changes nothing any more."""
+    """One process's access to a disk. Once the process is dead, every call fails."""
 
     def __init__(self, files: SimFiles) -> None:
         self._files = files
@@ -84,7 +86,7 @@ class MortalFiles:
 
 
 class FaultyMemory(MemoryEngine):
-    """An engine in memory with records that cannot be read: those in ``unreadable``, by digest."""
+    """A memory engine whose records in ``unreadable``, a set of digests, cannot be read."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -110,7 +112,7 @@ class FaultyMemory(MemoryEngine):
         return found
 
     def spoil(self, digest: bytes) -> None:
-        """The record cannot be read from now on, until it is written again."""
+        """Make a record unreadable until it is written again."""
         self.unreadable.add(digest)
         self.lost += 1
 
@@ -123,10 +125,10 @@ class FaultyMemory(MemoryEngine):
 
 
 class NodeClient(Client):
-    """A Redis client that lets time pass while it waits."""
+    """A Redis client that advances virtual time while it waits."""
 
     async def wait(self, count: int) -> list[bytes]:
-        for _ in range(_PATIENCE):
+        for _ in range(_CLIENT_STEPS_MAX):
             found = self.replies()
             if len(found) >= count or self.closed:
                 return found
@@ -135,7 +137,7 @@ class NodeClient(Client):
 
 
 class Reply(NamedTuple):
-    """What became of one operation."""
+    """The outcome of one operation."""
 
     status: int
     value: bytes | None
@@ -143,17 +145,17 @@ class Reply(NamedTuple):
 
     @property
     def ok(self) -> bool:
-        """Done: a write acknowledged, or a read answered."""
+        """Whether the write was acknowledged, or the read answered."""
         return self.status in (columns.OK, columns.NOTHING)
 
     @property
     def unknown(self) -> bool:
-        """A write that may have been applied."""
+        """Whether this is a failed write that may have been applied."""
         return self.error is not None and bool(getattr(self.error, "maybe_applied", False))
 
     @property
     def refused(self) -> bool:
-        """Surely not done."""
+        """Whether the operation certainly had no effect."""
         return not self.ok and not self.unknown
 
 
@@ -169,7 +171,7 @@ class Request:
         return None not in self.replies
 
     def take(self, stops: Sequence[int], batch: columns.Batch, runs: Sequence[int]) -> None:
-        """Replies that a coordinator hands over."""
+        """Record the replies that the coordinator passes to its callback."""
         self.answers += 1
         for number in runs:
             for index in range(stops[number - 1] if number else 0, stops[number]):
@@ -185,7 +187,7 @@ class Request:
 
 
 class Life:
-    """One run of a node."""
+    """One run of a node, from its start to its stop or crash."""
 
     def __init__(
         self, node: FullNode, files: MortalFiles, disk: SimFiles, clock: NodeClock, worker: DelayedWorker
@@ -206,15 +208,13 @@ Operation = tuple[int, bytes, bytes]
 class Cluster:
     """Nodes by name, in one loop. ``async with`` forms the cluster, and closes it unless the block fails.
 
+    The attribute ``disks`` has the disks of all nodes that ever ran, including stopped and crashed ones.
+
     Args:
         spares: Number of nodes, the last ones, that are members but not in the layout.
         has_limits: Whether limits of users and buckets apply.
         slots: Whether keys are placed by their Redis Cluster slots.
         node_class: ``EmbeddedNode`` gives nodes without features.
-
-    Attributes:
-        lives: The nodes that run.
-        disks: Disks of all nodes that ever ran.
     """
 
     def __init__(
@@ -250,7 +250,7 @@ class Cluster:
         self._seed = seed
         self._runs = 0
         self._clients = 0
-        self._dying: list[asyncio.Task[None]] = []
+        self._crash_cleanups: list[asyncio.Task[None]] = []
         self._founder: IdentityRecord | None = None
         self.configs = {
             name: NodeConfig(
@@ -280,14 +280,14 @@ class Cluster:
 
     @property
     def delay(self) -> Callable[[], float] | None:
-        """Gives the seconds that a packet takes; None for no time."""
+        """A function that returns a packet's latency in seconds; None for no latency."""
         return self.network.delay
 
     @delay.setter
     def delay(self, delay: Callable[[], float] | None) -> None:
         self.network.delay = delay
 
-    # Life and death.
+    # Starting and stopping.
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -298,7 +298,7 @@ class Cluster:
             await self.close()
 
     async def start(self) -> None:
-        """Found the cluster, let the others join, and commit a layout of all."""
+        """Found the cluster, let the other nodes join, and commit a layout with all of them."""
         self.loop.set_exception_handler(lambda _, context: self.failures.append(context))
         for name in self.names:
             await self.open(name)
@@ -318,7 +318,7 @@ class Cluster:
         await first.administration.commit(document["version"], force=False)
 
     async def open(self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0) -> FullNode:
-        """Start a node on its disk, or on ``files``; on an empty one it is born anew."""
+        """Start a node on its disk, or on ``files``. On an empty disk it gets a new identity record."""
         assert name not in self.lives
         config = self.configs[name]
         self._runs += 1
@@ -365,7 +365,7 @@ class Cluster:
         return opener
 
     def _birth(self, config: NodeConfig, clock: NodeClock, entropy: SeededEntropy) -> IdentityRecord | None:
-        """For an empty directory: of a node that joins, or founds the cluster."""
+        """Return the identity record for an empty directory, of a node that joins or founds the cluster."""
         record = births.new_record(
             cluster=config.cluster,
             node_id=config.member,
@@ -390,13 +390,13 @@ class Cluster:
         )
 
     def crash(self, name: str) -> SimFiles:
-        """The process dies now; returns its disk, as the death of a process leaves it."""
+        """Kill a node's process now. Return its disk in the state that a killed process leaves."""
         life = self.lives.pop(name)
         life.files.dead = True
         life.disk.kill()
         self.network.crash(name)
-        # What is left of it only frees its tasks: neither disk nor network hear of that.
-        self._dying.append(self.loop.create_task(_bury(life)))
+        # Closing the crashed node only frees its tasks, and reaches neither disk nor network.
+        self._crash_cleanups.append(self.loop.create_task(_close_crashed(life)))
         return life.disk
 
     async def kill(self, *names: str) -> None:
@@ -408,21 +408,21 @@ class Cluster:
     async def restart(
         self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0, agreed: bool = True
     ) -> FullNode:
-        """The next run of a node that has crashed or stopped, on its disk or another one."""
-        for task in self._dying:
+        """Start a node that has crashed or stopped again, on its disk or another one."""
+        for task in self._crash_cleanups:
             await task
-        self._dying.clear()
+        self._crash_cleanups.clear()
         node = await self.open(name, files=files, offset_ms=offset_ms)
         if agreed:
             await self.wait_until(lambda: self.is_agreed(), f"{name} is back")
         return node
 
     async def stop(self, name: str) -> None:
-        """An orderly end."""
+        """Stop a node cleanly."""
         await self.lives.pop(name).node.close()
 
     async def terminate(self, name: str, grace_s: float = 1.0) -> None:
-        """The end after SIGTERM, in the order of ``api/process.py``."""
+        """Shut a node down as after SIGTERM, in the order of ``api/process.py``."""
         node, server = self.node(name), self.server(name)
         await server.sentinel.withdraw()
         await server.cluster.withdraw()
@@ -433,7 +433,7 @@ class Cluster:
         await self.stop(name)
 
     async def close(self) -> None:
-        """The end of all; nothing must have failed unseen."""
+        """Stop all nodes, and check that the event loop saw no unhandled exception."""
         self.delay = None
         self.network.heal()
         for name in list(self.lives):
@@ -441,34 +441,34 @@ class Cluster:
             if life.server is not None:
                 await life.server.stop(0)
             await self.stop(name)
-        for task in self._dying:
+        for task in self._crash_cleanups:
             await task
         assert not self.failures, self.failures
 
     # The network.
 
-    def cut(self, one: str, *others: str) -> None:
-        """Nothing passes between one node and the others; all others when none is named."""
-        for other in others or [name for name in self.names if name != one]:
-            self.network.cut(NodeId(one), NodeId(other))
+    def cut(self, node: str, *others: str) -> None:
+        """Block all traffic between a node and the named others, by default all others."""
+        for other in others or [name for name in self.names if name != node]:
+            self.network.cut(NodeId(node), NodeId(other))
 
-    async def isolate(self, one: str, *others: str) -> None:
-        """The same, until both sides have noticed."""
-        others = others or tuple(name for name in self.names if name != one)
-        self.cut(one, *others)
-        pairs = [(one, other) for other in others] + [(other, one) for other in others]
-        await self.wait_until(lambda: not any(self.sees(*pair) for pair in pairs), f"{one} is cut off")
+    async def isolate(self, node: str, *others: str) -> None:
+        """Like ``cut``, but wait until both sides have noticed."""
+        others = others or tuple(name for name in self.names if name != node)
+        self.cut(node, *others)
+        pairs = [(node, other) for other in others] + [(other, node) for other in others]
+        await self.wait_until(lambda: not any(self.sees(*pair) for pair in pairs), f"{node} is cut off")
 
     async def heal(self) -> None:
-        """All paths are open, and all live nodes see each other."""
+        """Open all paths, and wait until all live nodes see each other."""
         self.network.heal()
         await self.wait_until(self.is_agreed, "all see each other")
 
-    def sees(self, one: str, other: str) -> bool:
-        """Whether a node that runs takes another one for up."""
-        if one not in self.lives:
+    def sees(self, observer: str, other: str) -> bool:
+        """Whether a running node considers another node to be up."""
+        if observer not in self.lives:
             return False
-        view = self.node(one).members.view
+        view = self.node(observer).members.view
         return NodeId(other) in view.nodes and view.up[view.nodes.index(NodeId(other))]
 
     def is_linked(self) -> bool:
@@ -492,12 +492,12 @@ class Cluster:
         )
 
     def is_settled(self) -> bool:
-        """Whether, besides, no data moves between nodes any more."""
+        """Whether ``is_agreed`` holds and no rebalancing is in progress."""
         layouts = (life.node.members.state.layout for life in self.lives.values())
         return all(layout.is_settled for layout in layouts) and self.is_agreed()
 
     def is_demoted(self, name: str) -> bool:
-        """Whether any live node passes over a node."""
+        """Whether any live node has demoted this node."""
         return any(name in life.node.takeover.reasons() for life in self.lives.values())
 
     def are_all_in(self) -> bool:
@@ -507,7 +507,7 @@ class Cluster:
 
     @asynccontextmanager
     async def aside(self, *names: str) -> AsyncIterator[None]:
-        """Let some nodes step aside, and return afterwards. They go on as replicas."""
+        """Demote some nodes for the duration of the block. They remain replicas."""
         for name in names:
             self.node(name).health.mark_stopping()
         await self.turns(20)
@@ -528,7 +528,7 @@ class Cluster:
             await asyncio.sleep(_STEP_S)
 
     async def turns(self, count: int) -> None:
-        """Let some turns of the loop pass, and no time if anything is ready."""
+        """Let some turns of the loop pass. Time does not advance while anything is ready to run."""
         for _ in range(count):
             await asyncio.sleep(0)
 
@@ -566,16 +566,16 @@ class Cluster:
         return request
 
     async def answer(self, request: Request, within_s: float = 5.0) -> list[Reply]:
-        """The replies of a batch."""
+        """Wait for the replies to a batch."""
         await self.wait_until(lambda: request.done, "an answer", within_s)
         return [reply for reply in request.replies if reply is not None]
 
     async def set(self, name: str, key: bytes, value: bytes, **options: Any) -> Reply:
-        """One plain write."""
+        """Run one SET on the fast path."""
         return (await self.answer(self.submit(name, [(SET, key, value)], **_split(options))))[0]
 
     async def get(self, name: str, key: bytes, **options: Any) -> Reply:
-        """One plain read."""
+        """Run one GET on the fast path."""
         return (await self.answer(self.submit(name, [(GET, key, b"")], **_split(options))))[0]
 
     def begin(
@@ -591,7 +591,7 @@ class Cluster:
         return replication.begin(node.buckets.get(bucket), options, copies or RemoteCopies())
 
     def ask(self, name: str, key: bytes, done: Callable[[bool], None]) -> None:
-        """Have a transaction ask R replicas for a key, and do not wait."""
+        """Start a transaction's quorum read of a key, without waiting for it."""
         coordinator, transaction = self.node(name), self.begin(name)
         transaction.key(key)
         transaction.close()
@@ -606,9 +606,9 @@ class Cluster:
         bucket: bytes = BUCKET,
         options: RequestOptions = NO_OPTIONS,
     ) -> T:
-        """Run a function on a transaction of this very node, ask for what it has read, and commit it.
+        """Run a function in a transaction on this node, confirm its reads with a quorum, and commit.
 
-        The function runs again after each question. Errors are raised.
+        The function runs again after each quorum read. Errors are raised.
         """
         coordinator = self.node(name)
         replication, deadline_ns = (
@@ -656,7 +656,9 @@ class Cluster:
     ) -> Record | SadikError:
         """The record of a key, read with R replies."""
         try:
-            return await self._waited(self.transact(name, lambda one: one.key(key), bucket, options))
+            return await self._waited(
+                self.transact(name, lambda transaction: transaction.key(key), bucket, options)
+            )
         except SadikError as error:
             return error
 
@@ -665,7 +667,10 @@ class Cluster:
     ) -> kernel.CollectionIndex | None:
         """The collection of a key, compared with R replicas. Errors are raised."""
         return await self.transact(
-            name, lambda one: one.whole_collection(one.key(key), kind), bucket, options
+            name,
+            lambda transaction: transaction.whole_collection(transaction.key(key), kind),
+            bucket,
+            options,
         )
 
     async def update(
@@ -691,24 +696,24 @@ class Cluster:
         return None
 
     async def _waited(self, work: Coroutine[Any, Any, T]) -> T:
-        """The result of some work, once its last messages have had time to arrive."""
+        """Await ``work`` by polling, so that its last messages have time to arrive."""
         task = self.loop.create_task(work)
         await self.wait_until(task.done, "a transaction")
         return task.result()
 
     async def repair(self, *names: str) -> None:
-        """Let nodes compare all they have with all others, now."""
+        """Run a complete round of anti-entropy on these nodes, by default all."""
         for name in names or list(self.lives):
             exchange = self.node(name).anti_entropy
-            left = 1
-            while left:
+            unbuilt = 1
+            while unbuilt:
                 before = exchange.statistics().rounds
                 exchange.repair(None)
                 await self.wait_until(
                     lambda exchange=exchange, before=before: exchange.statistics().rounds > before
                 )
-                # What trees are not built of yet is left out.
-                left = exchange.statistics().round.unbuilt
+                # A round skips the partitions whose Merkle trees are not built yet.
+                unbuilt = exchange.statistics().round.unbuilt
 
     def connect(self, name: str) -> NodeClient:
         """A Redis client of a node."""
@@ -724,7 +729,7 @@ class Cluster:
         return self.server(name).executor.forwarding.service
 
     def server(self, name: str) -> RespServer:
-        """The server of a node; from now on all nodes that run serve commands."""
+        """Return a node's RESP server. From the first call on, all running nodes serve commands."""
         for life in self.lives.values():
             if life.server is None:
                 life.server = self._serve(life)
@@ -739,7 +744,7 @@ class Cluster:
         return resp_server(life.node, life.clock, life.node.identity.node_id, life.quotas)
 
     async def settle(self) -> None:
-        """Heal everything, and let hints and one exchange make all equal."""
+        """Heal the network, and let hinted handoff and one round of anti-entropy make all replicas equal."""
         await self.heal()
         await self.wait_until(self.no_hints, "all hints are delivered", within_s=60)
         await self.repair()
@@ -754,13 +759,14 @@ class Cluster:
         await self.wait_until(lambda: self.values(second, key) == [])
 
     def set_clocks(self, hours: float) -> None:
-        """All wall clocks read so many hours more than the time that has passed."""
+        """Set all wall clocks ``hours`` ahead of virtual time."""
         for life in self.lives.values():
             life.clock.offset_ms = int(hours * 3_600_000)
 
     async def collect(self, hours: float) -> None:
-        """Let all nodes collect when so many hours have passed since the start, and now and then until then:
-        a clock that has jumped is one of a node that has slept.
+        """Advance the wall clocks to ``hours`` after the start, and run garbage collection on all nodes.
+
+        The clocks advance in steps with a collection each, because a node takes one big jump for a pause.
         """
         life = next(iter(self.lives.values()))
         passed = life.clock.offset_ms / 3_600_000
@@ -772,13 +778,13 @@ class Cluster:
         for life in self.lives.values():
             await self.wait_until(lambda node=life.node: not node.collect(), within_s=200)  # type: ignore[misc]
 
-    # What is where.
+    # Inspecting and manipulating replicas.
 
     def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
         return digest.digest(digest.address_name(bucket, key))
 
     def preference(self, key: bytes, bucket: bytes = BUCKET) -> list[str]:
-        """All nodes in the order in which they hold a key: N primaries first."""
+        """Return a key's preference list of all nodes, with its N primaries first."""
         view = next(iter(self.lives.values())).node.members.view
         partition = view.partition_of(self.digest(key, bucket))
         return [str(node) for node in view.preference(partition, len(view.nodes))]
@@ -801,9 +807,7 @@ class Cluster:
         return found
 
     def local_replica(self, name: str) -> dict[bytes, bytes]:
-        """Version sets by digest, as a node's engine has them; ``b"?"`` where it cannot be read. What a flush
-        hides is not there.
-        """
+        """Return a node's version sets by digest, without flushed ones; ``b"?"`` for an unreadable record."""
         buckets = self.node(name).buckets
         found: dict[bytes, bytes] = {}
         for entry in _entries(self.node(name).engine):
@@ -820,22 +824,23 @@ class Cluster:
         (found,) = self.node(name).store.sets([self.digest(key, bucket)])
         return b"?" if found is None else found
 
-    def put(self, name: str, key: bytes, one: bytes, bucket: bytes = BUCKET) -> None:
-        """Put a version set into a node's engine behind its back; ``b""``: nothing is there any more."""
+    def put(self, name: str, key: bytes, encoded: bytes, bucket: bytes = BUCKET) -> None:
+        """Write a version set directly into a node's engine, bypassing its store. ``b""`` removes the key."""
         node = self.node(name)
         space = node.buckets.for_merge(bucket).space
-        if one:
-            node.engine.put(self.digest(key, bucket), digest.address_name(bucket, key), one, space)
+        if encoded:
+            node.engine.put(self.digest(key, bucket), digest.address_name(bucket, key), encoded, space)
         else:
             node.engine.remove(self.digest(key, bucket))
 
     def lose(self, name: str, key: bytes) -> None:
-        """A node's engine in memory loses a key, and notices."""
+        """Remove a key from a node's memory engine, and count that as a data loss."""
         self.put(name, key, b"")
         self.engines[name].lost += 1
 
     def deafen(self, name: str) -> Callable[[], None]:
-        """Let a node acknowledge version sets that it does not store, until the result is called."""
+        """Make a node acknowledge version sets without storing them, until the returned function is
+        called."""
         store: Any = self.node(name).store
 
         def merge(batch: Any) -> int:
@@ -846,7 +851,8 @@ class Cluster:
         return lambda: delattr(store, "merge")
 
     def snapshot(self, name: str) -> Callable[[], None]:
-        """Note a node's records. The result brings them back, as if the node had missed all later writes."""
+        """Save a node's records. The returned function restores them, as if it had missed all later
+        writes."""
         node = self.node(name)
         held = list(_entries(node.engine))
 
@@ -862,7 +868,7 @@ class Cluster:
         return roll_back
 
     def kept(self, name: str, key: bytes) -> bytes:
-        """The version set of a key that a node keeps for others."""
+        """The version set of a key in a node's hints."""
         return self.node(name).hints.sets_for([self.digest(key)])[0]
 
     def values(self, name: str, key: bytes, bucket: bytes = BUCKET) -> list[bytes]:
@@ -875,37 +881,39 @@ class Cluster:
         return {str(owner): share.hints for owner, share in owners.items() if share.hints}
 
     def differences(self) -> list[str]:
-        """Keys that a live primary does not hold as the other live ones do."""
+        """Describe the keys on which the live primaries disagree."""
         held = {name: self.local_replica(name) for name in self.lives}
         view = next(iter(self.lives.values())).node.members.view
         found = []
         for key in sorted({key for holding in held.values() for key in holding}):
             primaries = view.preference(view.partition_of(key), view.effective_n(3))
-            prints = {name: _fingerprint(key, held[name].get(key, b"")) for name in primaries if name in held}
-            if len(set(prints.values())) > 1:
-                found.append(f"{key.hex()}: {prints}")
+            fingerprints = {
+                name: _fingerprint(key, held[name].get(key, b"")) for name in primaries if name in held
+            }
+            if len(set(fingerprints.values())) > 1:
+                found.append(f"{key.hex()}: {fingerprints}")
         return found
 
     def equal(self) -> bool:
-        """Whether all live primaries hold the same."""
+        """Whether all live primaries hold the same data."""
         return not self.differences()
 
     def no_hints(self) -> bool:
-        """Whether no hint waits anywhere."""
+        """Whether no node has a pending hint."""
         return not any(self.hints(name) for name in self.lives)
 
 
 class Ledger:
-    """Every dot that was seen anywhere, and the one value that it may ever stand for (D1)."""
+    """Checks D1: every dot that was seen on any node always stands for the same value."""
 
     def __init__(self) -> None:
         self._values: dict[tuple[bytes, int, int], tuple[int, bytes]] = {}
 
-    def look(self, one: Cluster) -> None:
-        """Take in what all nodes hold now, hints too."""
-        for name in one.lives:
-            node = one.node(name)
-            held = one.local_replica(name)
+    def look(self, cluster: Cluster) -> None:
+        """Record and check the dots that all nodes hold now, including those in hints."""
+        for name in cluster.lives:
+            node = cluster.node(name)
+            held = cluster.local_replica(name)
             sets = list(held.items()) + list(zip(held, node.hints.sets_for(list(held)), strict=True))
             for key, stored in sets:
                 for value in versions.decode(stored)[1] if stored not in (b"", b"?") else ():
@@ -914,18 +922,18 @@ class Ledger:
                     assert known == (value.flags, value.payload), f"two values share the dot {dot}"
 
 
-def payloads(one: bytes) -> list[bytes]:
+def payloads(encoded: bytes) -> list[bytes]:
     """Live values of a version set."""
-    return [value.payload for value in versions.siblings(one, 0, EPOCH_MS)] if one else []
+    return [value.payload for value in versions.siblings(encoded, 0, EPOCH_MS)] if encoded else []
 
 
-def dots(one: bytes) -> list[tuple[int, int]]:
-    """(actor, stamp) of every value and tombstone in a version set."""
-    return [(value.actor, value.stamp) for value in versions.decode(one)[1]] if one else []
+def dots(encoded: bytes) -> list[tuple[int, int]]:
+    """(actor, timestamp) of every value and tombstone in a version set."""
+    return [(value.actor, value.stamp) for value in versions.decode(encoded)[1]] if encoded else []
 
 
-def _fingerprint(key: bytes, one: bytes) -> int:
-    return -1 if one == b"?" else versions.fingerprint(key, one)
+def _fingerprint(key: bytes, encoded: bytes) -> int:
+    return -1 if encoded == b"?" else versions.fingerprint(key, encoded)
 
 
 def _entries(engine: Engine) -> Iterator[Any]:
@@ -940,7 +948,7 @@ def _split(options: dict[str, Any]) -> dict[str, Any]:
     return {"bucket": bucket, "options": RequestOptions(**options) if options else None}
 
 
-async def _bury(life: Life) -> None:
+async def _close_crashed(life: Life) -> None:
     if life.server is not None:
         with contextlib.suppress(Exception):
             await life.server.stop(0)
@@ -977,7 +985,7 @@ def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:
 
 
 def shuffled(rng: random.Random, items: Sequence[T]) -> list[T]:
-    """The same in another order."""
-    left = list(items)
-    rng.shuffle(left)
-    return left
+    """Return a shuffled copy."""
+    result = list(items)
+    rng.shuffle(result)
+    return result

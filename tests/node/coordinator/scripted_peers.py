@@ -44,7 +44,7 @@ THREE_SITES = layout_of(nodes_of(6, zones=3), 16)
 
 
 class Others(Peers):
-    """The other nodes: ``sent`` has what they were asked and have not answered."""
+    """Fake peers. ``sent`` holds the requests that they have not answered yet."""
 
     def __init__(self) -> None:
         self.sent: list[Sent] = []
@@ -70,7 +70,7 @@ class Others(Peers):
         return True
 
     def answer(self, number: int, payload: bytes | None = None) -> None:
-        """Answer a request: all is well, and a GET that was forwarded finds the name of its key."""
+        """Answer a request, by default with success. A forwarded GET returns the name of its key."""
         node, kind, request, asked = self.sent.pop(number)
         if kind == Kind.FORWARD_QUORUMS:
             kind, asked = Kind.FORWARD, asked[4:]
@@ -99,14 +99,14 @@ class Scripted:
         engine: Any = None,
         **properties: Any,
     ) -> None:
-        clock, kept, worker = HandClock(EPOCH_MS), MemoryEngine(), HandWorker()
+        clock, hint_engine, worker = HandClock(EPOCH_MS), MemoryEngine(), HandWorker()
         self.peers = peers or Others()
         self.store = store = store_of(clock, horizon=0, engine=engine)
         if properties:
             store.buckets.set_properties(b"0", BucketProperties(**properties))
-        self.hints = HintStore(kept, clock, bytes_max=16 << 20, age_ms=1 << 30)
+        self.hints = HintStore(hint_engine, clock, bytes_max=16 << 20, age_ms=1 << 30)
         self.instruments = CoordinatorInstruments(Registry(process=False))
-        hint_sync = SyncService(kept, worker, clock, "never", 1000)
+        hint_sync = SyncService(hint_engine, worker, clock, "never", 1000)
         self.batches = BatchCoordinator(
             node=ME,
             config=NodeConfig(),
@@ -151,7 +151,7 @@ def item_of(key: int, stored: bytes) -> Item:
 
 
 def version(payload: bytes, age_ms: int = 10, flags: int = 0, expires_at_ms: int = -1) -> bytes:
-    """The version set of a write at another node. A younger one replaces an older one."""
+    """The version set of a write at another node. A newer one replaces an older one."""
     return versions.replace(b"", 1, EPOCH_MS - age_ms << 16, flags, 0, expires_at_ms, b"", payload)
 
 
@@ -169,7 +169,7 @@ def name_of(key: int) -> bytes:
 
 
 def batch_of(operations: Sequence[tuple[int, int]]) -> columns.Batch:
-    """A batch of (kind, key) each."""
+    """Build a batch from (kind, key) pairs."""
     batch = columns.Batch()
     for kind, key in operations:
         batch.append(kind, name_of(key), b"v" if kind == columns.SET else b"")
@@ -177,14 +177,16 @@ def batch_of(operations: Sequence[tuple[int, int]]) -> columns.Batch:
 
 
 def value_of(batch: columns.Batch, index: int) -> bytes:
-    start, length = (memoryview(one).cast("q")[index] for one in (batch.value_starts, batch.value_lengths))
+    start, length = (
+        memoryview(column).cast("q")[index] for column in (batch.value_starts, batch.value_lengths)
+    )
     return bytes(batch.values[start : start + length])
 
 
 def key_elsewhere(batches: BatchCoordinator) -> int:
     """A key that another node coordinates."""
     view = batches.view
-    places = selection.coordinators(view.targets(3))
+    coordinators = selection.coordinators(view.targets(3))
     return next(
-        key for key in range(1000) if places[view.partition_of(digest.digest(name_of(key)))] != view.me
+        key for key in range(1000) if coordinators[view.partition_of(digest.digest(name_of(key)))] != view.me
     )

@@ -1,4 +1,4 @@
-"""Batches of one coordinator, whose other nodes are this test: answers come in any order, or not at all."""
+"""Batches of one coordinator with scripted peers, whose answers come in any order, or not at all."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ from tests.node.coordinator.scripted_peers import (
 def test_every_run_is_answered_once_with_its_own_replies(
     runs: list[list[tuple[int, int]]], data: st.DataObject
 ) -> None:
-    """Wherever its operations are coordinated, in whatever order answers come, and whose links break."""
+    """This holds wherever its operations are coordinated, in any order of answers, and when links break."""
     others = Others()
     batches = coordinator(others)
     operations = [operation for run in runs for operation in run]
     stops = [sum(map(len, runs[: number + 1])) for number in range(len(runs))]
-    told: list[int] = []
+    answered: list[int] = []
     lost: list[NodeId] = []
 
     def done(batch: columns.Batch, numbers: Sequence[int]) -> None:
-        told.extend(numbers)
+        answered.extend(numbers)
         for number in numbers:
             for index in range(stops[number] - len(runs[number]), stops[number]):
                 kind, key = operations[index]
@@ -70,15 +70,15 @@ def test_every_run_is_answered_once_with_its_own_replies(
             continue
         node = others.sent[number][0]
         lost.append(node)
-        others.sent = [one for one in others.sent if one[0] != node]
+        others.sent = [message for message in others.sent if message[0] != node]
         batches.on_link_down(node, "cut")
-    assert sorted(told) == list(range(len(runs)))
+    assert sorted(answered) == list(range(len(runs)))
     assert len(batches) == batches.bytes_held == 0
 
 
 @pytest.mark.parametrize("garbage", [b"", b"x" * 40, bytes(16)])
-def test_garbage_instead_of_an_answer_is_unknown(garbage: bytes) -> None:
-    """Its sender may have carried out what it was asked, and a read has found nothing."""
+def test_garbage_reply_to_a_forwarded_write_gives_an_unknown_outcome(garbage: bytes) -> None:
+    """The sender may have applied the write. The read simply fails."""
     others = Others()
     batches = coordinator(others)
     key = key_elsewhere(batches)
@@ -90,8 +90,8 @@ def test_garbage_instead_of_an_answer_is_unknown(garbage: bytes) -> None:
     assert [errors[index].maybe_applied for index in (0, 1)] == [True, False]  # type: ignore[attr-defined]
 
 
-def test_a_failure_without_a_reason_is_unknown() -> None:
-    """A coordinator that says that a write has failed, and not why, may have applied it."""
+def test_failure_without_a_reason_gives_an_unknown_outcome() -> None:
+    """A coordinator that reports a failed write without a reason may have applied it."""
     others = Others()
     batches = coordinator(others)
     answered: list[columns.Batch] = []

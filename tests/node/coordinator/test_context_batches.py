@@ -169,8 +169,8 @@ async def test_concurrent_clients_of_several_buckets_get_the_answers_of_a_model(
             model[client.bucket, request.key].check(request, outcome)
 
     async with with_buckets(size) as nodes:
-        places = product(BUCKETS, INTERFACES, [nodes.names[0], nodes.names[-1]])
-        clients = [await Client(nodes, name, bucket, way).connect() for bucket, way, name in places]
+        combinations = product(BUCKETS, INTERFACES, [nodes.names[0], nodes.names[-1]])
+        clients = [await Client(nodes, name, bucket, way).connect() for bucket, way, name in combinations]
         for _ in range(20):
             free = {bucket: rng.sample(names, len(names)) for bucket in BUCKETS}
             rng.shuffle(clients)
@@ -213,7 +213,7 @@ async def test_each_bucket_counts_its_own_hits_and_misses(interface):
 
 @pytest.mark.parametrize("interface", INTERFACES[1:])
 @in_virtual_time
-async def test_a_turn_with_more_bytes_than_one_batch_takes_answers_each_client(interface):
+async def test_turn_with_more_bytes_than_fit_in_one_batch_answers_each_client(interface):
     async with with_buckets(1) as nodes:
         clients = [await Client(nodes, "n1", "plain", interface).connect() for _ in range(60)]
         values = [f"{at:05}" * 10_000 for at in range(len(clients))]
@@ -347,4 +347,6 @@ def test_a_request_near_its_deadline_does_not_shorten_the_time_of_its_batch(dead
     assert all(batches.add(*stage) for stage in stages)
     batches.submit()
     assert [call.args[-1] for call in server.node.batches.submit.mock_calls] == [shared_ns]
-    assert [pipeline.deadline_ns for pipeline, _ in stages] == [one or 500 for one in deadlines_ns]
+    assert [pipeline.deadline_ns for pipeline, _ in stages] == [
+        deadline_ns or 500 for deadline_ns in deadlines_ns
+    ]

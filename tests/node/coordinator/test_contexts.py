@@ -67,7 +67,7 @@ def test_an_eviction_explains_no_version_that_is_newer_than_the_record():
         bucket, b"", b"", [(1, timestamp_at(10)), (2, timestamp_at(30) + 5)]
     ) == timestamp_at(30)
     assert purges.key_cutoff(bucket, b"", b"", [(1, timestamp_at(70))]) == timestamp_at(51)
-    # A node that has joined later knows only the stamp of all caches.
+    # A node that has joined later knows only the eviction timestamp that covers all caches.
     node.store.backdating.evicted = timestamp_at(60)
     assert purges.key_cutoff(other, b"", b"", []) == 0
     node.store.buckets.set_properties(b"other", BucketProperties(evict=True))

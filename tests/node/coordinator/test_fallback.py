@@ -1,4 +1,4 @@
-"""A node that does operations in the place of primaries none of which can be reached."""
+"""A fallback coordinates operations when no primary of the key is reachable."""
 
 from __future__ import annotations
 
@@ -25,49 +25,51 @@ from tests.node.store import SET, flight_of
 KEYS = [b"key-%d" % number for number in range(500)]
 
 
-async def one_copy(cluster: Cluster) -> tuple[bytes, bytes, bytes]:
-    """Keys of one copy each: of n2, which is down and replaced by n1, of n1, and of n3."""
+async def single_replica_keys(cluster: Cluster) -> tuple[bytes, bytes, bytes]:
+    """Set N=1 and kill n2. Return a key of n2 whose fallback is n1, a key of n1, and a key of n3."""
     for name in cluster.lives:
         cluster.node(name).buckets.set_properties(BUCKET, BucketProperties(n=1))
     order = {key: cluster.preference(key) for key in KEYS}
     await cluster.kill("n2")
-    aside = next(key for key in KEYS if order[key][:2] == ["n2", "n1"])
-    return aside, *(next(key for key in KEYS if order[key][0] == name) for name in ("n1", "n3"))
+    fallback_key = next(key for key in KEYS if order[key][:2] == ["n2", "n1"])
+    return fallback_key, *(next(key for key in KEYS if order[key][0] == name) for name in ("n1", "n3"))
 
 
 @pytest.mark.parametrize("node", ["n1", "n4"])
-def test_what_is_done_in_the_place_of_others_keeps_its_value_in_a_batch(node: str) -> None:
-    """Both by the node itself and for one that forwards to it."""
+def test_fallback_operation_keeps_its_value_in_a_batch_with_ordinary_ones(node: str) -> None:
+    """Both for the fallback's own clients and for a node that forwards to it."""
 
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, own, _ = await one_copy(cluster)
+            fallback_key, own, _ = await single_replica_keys(cluster)
             client = cluster.connect(node)
-            client.send(command(b"SET", aside, b"A" * 400), command(b"SET", own, b"B"))
+            client.send(command(b"SET", fallback_key, b"A" * 400), command(b"SET", own, b"B"))
             assert await client.wait(2) == [b"+OK\r\n"] * 2
-            client.send(command(b"GET", aside), command(b"GET", own))
+            client.send(command(b"GET", fallback_key), command(b"GET", own))
             assert (await client.wait(4))[2:] == [bulk(b"A" * 400), bulk(b"B")]
-            client.send(command(b"GET", aside), command(b"SET", own, b"C"))
+            client.send(command(b"GET", fallback_key), command(b"SET", own, b"C"))
             assert (await client.wait(6))[4:] == [bulk(b"A" * 400), b"+OK\r\n"]
 
     run(scenario())
 
 
-def test_a_quick_answer_in_the_place_of_others_does_not_spoil_the_patience_with_a_node() -> None:
+def test_fast_fallback_answer_does_not_distort_the_hedge_timeout_of_another_node() -> None:
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, _, far = await one_copy(cluster)
-            assert (await cluster.get("n1", far)).ok
+            fallback_key, _, remote_key = await single_replica_keys(cluster)
+            assert (await cluster.get("n1", remote_key)).ok
             hedge = cluster.node("n1").batches.quorums.forward_hedge
             before = hedge.timeout_ns("n3")
-            await cluster.answer(cluster.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
+            await cluster.answer(
+                cluster.submit("n1", [(GET, fallback_key, b""), (GET, remote_key, b"")], stops=[1, 2])
+            )
             assert hedge.timeout_ns("n3") <= 2 * before
 
     run(scenario())
 
 
-def test_a_hint_is_its_owners_whatever_else_is_written_in_its_turn() -> None:
-    """An update of a bucket with one copy, beside one of a bucket with three."""
+def test_hint_gets_the_right_target_whatever_else_is_written_in_its_turn() -> None:
+    """An update of a bucket with N=1 runs in the same turn as one of a bucket with N=3."""
 
     async def scenario() -> None:
         async with Cluster(5, partitions=64) as cluster:
@@ -107,22 +109,22 @@ def test_a_hint_is_its_owners_whatever_else_is_written_in_its_turn() -> None:
     run(scenario())
 
 
-def test_a_write_over_a_hint_from_the_future_moves_the_clock_on() -> None:
-    """The next write of the node must be later, or a delete of one key could be older than a write before."""
+def test_write_over_a_hint_from_the_future_advances_the_clock() -> None:
+    """The node's next write must be later, or a delete could be older than an earlier write of its key."""
 
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, own, _ = await one_copy(cluster)
+            fallback_key, own, _ = await single_replica_keys(cluster)
             ahead = versions.event(b"", (), 7, cluster.lives["n1"].clock.wall_ms() + 300 << 16, payload=b"v")
-            item = cluster.digest(aside), digest.address_name(BUCKET, aside), ahead
+            item = cluster.digest(fallback_key), digest.address_name(BUCKET, fallback_key), ahead
             cluster.node("n1").hints.add_sets(NodeId("n2"), [item])
-            assert (await cluster.set("n1", aside, b"first")).ok
+            assert (await cluster.set("n1", fallback_key, b"first")).ok
             assert (await cluster.set("n1", own, b"second")).ok
-            stamps = [
-                versions.timestamp_max(it)
-                for it in (ahead, cluster.kept("n1", aside), cluster.holds("n1", own))
+            timestamps = [
+                versions.timestamp_max(encoded)
+                for encoded in (ahead, cluster.kept("n1", fallback_key), cluster.holds("n1", own))
             ]
-            assert stamps[0] < stamps[1] < stamps[2]
+            assert timestamps[0] < timestamps[1] < timestamps[2]
 
     run(scenario())
 
@@ -130,11 +132,11 @@ def test_a_write_over_a_hint_from_the_future_moves_the_clock_on() -> None:
 def test_writes_without_a_context_stay_siblings_among_the_hints() -> None:
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, _, _ = await one_copy(cluster)
+            fallback_key, _, _ = await single_replica_keys(cluster)
             write = cluster.plain("n1").write
             for value in (b"a", b"b"):
-                await write(BUCKET, aside, value, context=None, metadata=b"", options=RequestOptions())
-            assert sorted(payloads(cluster.kept("n1", aside))) == [b"a", b"b"]
+                await write(BUCKET, fallback_key, value, context=None, metadata=b"", options=RequestOptions())
+            assert sorted(payloads(cluster.kept("n1", fallback_key))) == [b"a", b"b"]
 
     run(scenario())
 
@@ -159,46 +161,48 @@ def kept(store: HintStore) -> list[Hint]:
     return sorted(store.take(OWNER, b"", 10, 1 << 20).hints)
 
 
-@pytest.mark.parametrize("stands_in", [False, True])
-def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in: bool) -> None:
-    """A primary has the set among its own data; who stands in for one has not."""
+@pytest.mark.parametrize("is_fallback", [False, True])
+def test_hint_is_key_only_on_a_primary_and_has_the_set_on_a_fallback(is_fallback: bool) -> None:
+    """A primary has the version set in its own data, and a fallback does not."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1 << 20, age_ms=1 << 30), CounterChild()
     pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
-    pending.is_fallback = stands_in
+    pending.is_fallback = is_fallback
     writes = MissedWrites(store, lost)
     writes.store_hints(pending, OWNER, b"")
     assert kept(store) == []
     writes.store_hints(pending, OWNER, INDEX)
-    wanted = {pending.batch.digest(index): pending.batch.set(index) if stands_in else b"" for index in (0, 2)}
+    wanted = {
+        pending.batch.digest(index): pending.batch.set(index) if is_fallback else b"" for index in (0, 2)
+    }
     assert {hint.digest: hint.set for hint in kept(store)} == wanted
     assert lost.value == 0
 
 
-@pytest.mark.parametrize("stands_in", [False, True])
-def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogCaptureFixture) -> None:
-    """The client already has its answer. The exchange between replicas finds the missing write later."""
+@pytest.mark.parametrize("is_fallback", [False, True])
+def test_full_store_does_not_fail_the_batch(is_fallback: bool, caplog: pytest.LogCaptureFixture) -> None:
+    """The client already has its answer. Anti-entropy finds the missing write later."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1, age_ms=1 << 30), CounterChild()
     pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
-    pending.is_fallback = stands_in
+    pending.is_fallback = is_fallback
     MissedWrites(store, lost).store_hints(pending, OWNER, INDEX)
     assert lost.value == 2
     assert "cannot store hints for n3" in caplog.text
 
 
-@pytest.mark.parametrize(("raised", "told"), [(LimitReached, StorageError), (StorageFull, StorageFull)])
-def test_an_update_whose_hint_is_not_kept_is_refused(
-    raised: type[Exception], told: type[Exception], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("raised", "reported"), [(LimitReached, StorageError), (StorageFull, StorageFull)])
+def test_update_whose_hint_cannot_be_stored_is_refused(
+    raised: type[Exception], reported: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*arguments: object) -> int:
         raise raised("no room")
 
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, _, _ = await one_copy(cluster)
-            assert (await cluster.set("n1", aside, b"v")).ok
+            fallback_key, _, _ = await single_replica_keys(cluster)
+            assert (await cluster.set("n1", fallback_key, b"v")).ok
             monkeypatch.setattr(HintStore, "add_sets", refuse)
-            error = await cluster.update("n1", aside, lambda record: record.delete())
-            assert isinstance(error, told)
+            error = await cluster.update("n1", fallback_key, lambda record: record.delete())
+            assert isinstance(error, reported)
             assert not error.maybe_applied
 
     run(scenario())
@@ -231,7 +235,7 @@ def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
     run(scenario())
 
 
-def test_an_increment_that_is_refused_does_not_return_in_the_next_one(
+def test_refused_increment_is_not_included_in_the_next_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     add_sets, errors = HintStore.add_sets, [StorageFull("no room; nothing was done")]
@@ -243,15 +247,15 @@ def test_an_increment_that_is_refused_does_not_return_in_the_next_one(
 
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
-            aside, _, _ = await one_copy(cluster)
+            fallback_key, _, _ = await single_replica_keys(cluster)
             await cluster.pass_s(5)
             client = cluster.connect("n1")
-            assert await client.call(b"INCR", aside) == b":1\r\n"
+            assert await client.call(b"INCR", fallback_key) == b":1\r\n"
             monkeypatch.setattr(HintStore, "add_sets", refuse_once)
-            client.send(command(b"INCRBY", aside, b"10") + command(b"INCRBY", aside, b"100"))
+            client.send(command(b"INCRBY", fallback_key, b"10") + command(b"INCRBY", fallback_key, b"100"))
             first, second = (await client.wait(3))[1:]
             total = 1 + (0 if first.startswith(b"-") else 10) + (0 if second.startswith(b"-") else 100)
             assert not errors
-            assert await client.call(b"GET", aside) == bulk(b"%d" % total)
+            assert await client.call(b"GET", fallback_key) == bulk(b"%d" % total)
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Requests at a node that does not hold the key: one hop to a primary, in order, and never twice."""
+"""Forwarding from a node without a replica of the key: one hop to a primary, in order, and never twice."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def holders(cluster: Cluster, key: bytes) -> list[str]:
 
 
 def test_any_node_takes_any_request_and_a_primary_coordinates_it() -> None:
-    """Clients need not know the layout: but what is minted, is minted where the key lives."""
+    """Clients need not know the layout, but only a primary of the key mints its dots."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -51,7 +51,7 @@ def test_any_node_takes_any_request_and_a_primary_coordinates_it() -> None:
 
 
 def test_replies_and_effects_keep_the_order_of_a_connection_through_a_forward() -> None:
-    """SET then GET of one key on one connection is what a program relies on, wherever it is connected."""
+    """Programs rely on a GET seeing the preceding SET of their connection, at whichever node."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -75,10 +75,9 @@ def test_replies_and_effects_keep_the_order_of_a_connection_through_a_forward() 
     run(scenario())
 
 
-def test_a_write_forwarded_to_a_node_that_dies_is_unknown_and_is_not_tried_elsewhere() -> None:
-    """It may have been done there. A second coordinator would write it twice, and the second one would win
-    over whatever came in between.
-    """
+def test_write_forwarded_to_a_node_that_dies_has_an_unknown_outcome_and_is_not_retried() -> None:
+    """The first node may have applied it. A second coordinator would write it again, and that write would win
+    over any that came in between."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -94,15 +93,18 @@ def test_a_write_forwarded_to_a_node_that_dies_is_unknown_and_is_not_tried_elsew
             assert "nothing was read" in str(read.error)
             await cluster.pass_s(1.0)
             assert not any(cluster.holds(name, KEY) or cluster.kept(name, KEY) for name in cluster.lives)
-            # What comes later goes to the next primary.
+            # Later writes go to the next primary.
             assert (await cluster.set(entry, KEY, b"w")).ok
 
     run(scenario())
 
 
 @pytest.mark.parametrize("words", [(b"INCR", KEY), (b"DEL", KEY)], ids=["INCR", "DEL"])
-def test_what_a_command_reads_beside_its_write_does_not_decide_its_outcome(words: tuple[bytes, ...]) -> None:
-    """INCR reads the sum behind its write, DEL what was there: the write may have been applied."""
+def test_failed_read_within_a_write_command_does_not_hide_its_unknown_outcome(
+    words: tuple[bytes, ...],
+) -> None:
+    """INCR also reads the sum after its write, and DEL the old value. The write may still have been
+    applied."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -118,8 +120,8 @@ def test_what_a_command_reads_beside_its_write_does_not_decide_its_outcome(words
     run(scenario())
 
 
-def test_a_read_does_not_wait_for_one_primary_that_stands_still() -> None:
-    """R others have the key: only a write must not be tried a second time."""
+def test_read_does_not_wait_for_a_primary_that_hangs() -> None:
+    """R other replicas have the key, so the read is hedged. Only a write must not be retried."""
 
     async def scenario() -> None:
         async with Cluster(
@@ -133,7 +135,7 @@ def test_a_read_does_not_wait_for_one_primary_that_stands_still() -> None:
             began_s = cluster.loop.time()
             assert await client.call(b"GET", KEY) == bulk(b"v")
             assert cluster.loop.time() - began_s < 0.3
-            # Nor for one that nobody has been measured with yet, though a little longer.
+            # The same holds before any response time has been measured, though the wait is a little longer.
             assert await cluster.connect(entry).call(b"GET", KEY) == bulk(b"v")
             # A write for a node that is known to be silent goes to another one, and the next read sees it.
             client.send(command(b"SET", KEY, b"w") + command(b"GET", KEY))
@@ -143,8 +145,8 @@ def test_a_read_does_not_wait_for_one_primary_that_stands_still() -> None:
     run(scenario())
 
 
-def test_reads_are_not_done_twice_for_long_where_a_node_has_become_slower() -> None:
-    """What comes after the second read is taken in time still tells how long the node takes."""
+def test_hedging_stops_soon_after_a_node_has_become_slower() -> None:
+    """A reply that arrives after its read was hedged still counts as a sample of the node's response time."""
 
     async def scenario() -> None:
         peers = {"peer_timeout_ms": 5000, "heartbeat_interval_ms": 1000}
@@ -168,7 +170,7 @@ def test_reads_are_not_done_twice_for_long_where_a_node_has_become_slower() -> N
 
 
 def test_the_rest_of_a_hedged_batch_gets_its_answer() -> None:
-    """Two clients' operations went in one frame: the read is given back, and the write waits for its disk."""
+    """Two clients' operations share a frame. The read gets AGAIN, and the write waits for its fsync."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", storage={"sync": "always"}) as cluster:
@@ -190,8 +192,8 @@ def test_the_rest_of_a_hedged_batch_gets_its_answer() -> None:
     run(scenario())
 
 
-def test_a_forward_that_is_not_answered_in_time_is_unknown() -> None:
-    """The client's deadline is kept although the node in between has no say in what happens."""
+def test_forward_that_times_out_has_an_unknown_outcome() -> None:
+    """The forwarding node keeps the client's deadline, although it does not control the outcome."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", storage={"sync": "always"}) as cluster:
@@ -209,8 +211,8 @@ def test_a_forward_that_is_not_answered_in_time_is_unknown() -> None:
     run(scenario())
 
 
-def rotated(cluster: Cluster, name: str) -> None:
-    """Make a node see every partition with the next nodes."""
+def rotate_layout(cluster: Cluster, name: str) -> None:
+    """Give one node a layout in which every partition is assigned to the next nodes."""
     node = cluster.node(name)
     layout = node.members.view.layout
     count = len(layout.nodes)
@@ -219,15 +221,16 @@ def rotated(cluster: Cluster, name: str) -> None:
 
 
 def test_two_nodes_with_different_layouts_refuse_and_nothing_is_done() -> None:
-    """Who would coordinate by a layout that the other one does not have might write where nobody looks. The
-    answer is "refused", so that trying again is safe.
+    """A node that coordinated by a different layout might write to nodes that no read asks.
+
+    The request is refused, so a retry is safe.
     """
 
     async def scenario() -> None:
         # No node is demoted meanwhile, which would leave the operations to the handlers.
         async with Cluster(5, peers={"peer_timeout_ms": 5000}) as cluster:
             keys = [b"key-%d" % number for number in range(100)]
-            rotated(cluster, "n1")
+            rotate_layout(cluster, "n1")
             replies = await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in keys]))
             wrong = [key for key, reply in zip(keys, replies, strict=True) if not reply.ok]
             assert wrong
@@ -271,9 +274,9 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
             assert await write(read.context, b"w") == cluster.node(second).store.actor
             assert payloads(cluster.holds(first, KEY)) == [b"w"]
             assert await write(None, b"x") == cluster.node(first).store.actor
-            # The hint is advice: with that node away another primary does it.
+            # The context's node hint is advisory: if that node is down, another primary coordinates.
             read = await cluster.plain(second).read(b"0", KEY, RequestOptions())
-            # Read through a node without the key, it is the replica that answered first.
+            # After a read through a non-replica, the hint names the replica that answered first.
             through = await cluster.plain(entry).read(b"0", KEY, RequestOptions())
             primaries = cluster.preference(KEY)[:3]
             assert decode_hint(through.context) in {node_hint(NodeId(name)) for name in primaries}
@@ -283,8 +286,8 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
     run(scenario())
 
 
-def test_a_node_that_is_not_in_the_layout_serves_all_requests_and_keeps_nothing() -> None:
-    """It has joined, and nobody has given it a share yet: it is a way in like any other."""
+def test_node_that_is_not_in_the_layout_serves_all_requests_and_stores_nothing() -> None:
+    """It has joined and has no partitions yet, but clients can use it like any other node."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -314,8 +317,8 @@ def test_a_node_that_is_not_in_the_layout_serves_all_requests_and_keeps_nothing(
     run(scenario())
 
 
-def test_a_read_that_misses_its_quorum_elsewhere_says_so_and_the_others_have_their_answers() -> None:
-    """The value that its coordinator has found is no answer, and the error is that of the read alone."""
+def test_forwarded_read_that_misses_its_quorum_fails_without_affecting_its_batch() -> None:
+    """The coordinator's own value is not returned, and only that read gets the error."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -337,26 +340,26 @@ def test_a_read_that_misses_its_quorum_elsewhere_says_so_and_the_others_have_the
     run(scenario())
 
 
-def test_whole_collections_are_read_where_they_are() -> None:
-    """A node without them would have to fetch all elements each time, and does so only if holders fail."""
+def test_whole_collection_reads_are_forwarded_to_a_replica() -> None:
+    """A non-replica would have to fetch all elements each time, and does so only if the replicas fail."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             outsider = next(name for name in cluster.names if name not in cluster.preference(KEY)[:3])
             client, members = cluster.connect(outsider), [b"m%d" % number for number in range(3000)]
             assert await client.call(b"SADD", KEY, *members) == b":3000\r\n"
-            collections, looks = cluster.node(outsider).collection_reader, []
-            look = collections.compare
+            collections, comparisons = cluster.node(outsider).collection_reader, []
+            compare = collections.compare
 
             def counted(*asked: Any) -> None:
-                looks.append(asked)
-                look(*asked)
+                comparisons.append(asked)
+                compare(*asked)
 
             collections.compare = counted
             assert await client.call(b"SCARD", KEY) == b":3000\r\n"
             assert (await client.call(b"SMEMBERS", KEY)).startswith(b"*3000\r\n")
             assert (await client.call(b"HLEN", KEY)).startswith(b"-WRONGTYPE")
-            assert not looks
+            assert not comparisons
 
             def fail(*asked: Any) -> None:
                 raise Unavailable("the node stops")
@@ -364,12 +367,12 @@ def test_whole_collections_are_read_where_they_are() -> None:
             for name in cluster.preference(KEY)[:3]:
                 cluster.call_service(name).run_calls = fail
             assert await client.call(b"SCARD", KEY) == b":3000\r\n"
-            assert len(looks) == 1
+            assert len(comparisons) == 1
 
     run(scenario())
 
 
-def test_a_read_forwarded_to_a_node_that_dies_is_done_by_the_others() -> None:
+def test_read_forwarded_to_a_node_that_dies_is_retried_at_the_other_replicas() -> None:
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             first, *_, entry = cluster.preference(KEY)

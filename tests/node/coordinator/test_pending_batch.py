@@ -1,4 +1,4 @@
-"""What a node has of a key in the middle of a batch: replicas are compared with exactly that."""
+"""The local version set of a key at each point of a batch, with which the replicas are compared."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from sadik.kernels import versions
 from tests.node.store import GET, SET, flight_of
 
 
-def payloads(one: bytes) -> list[bytes]:
-    return [value.payload for value in versions.decode(one)[1]] if one else []
+def payloads(encoded: bytes) -> list[bytes]:
+    return [value.payload for value in versions.decode(encoded)[1]] if encoded else []
 
 
-def test_each_read_has_the_set_of_its_moment() -> None:
+def test_each_operation_has_the_set_as_of_its_position_in_the_batch() -> None:
     pending = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (SET, b"a"), (GET, b"b"), stored=(b"a",))
     assert [payloads(pending.after(index)) for index in range(5)] == [[b"before"], [b"1"], [b"1"], [b"3"], []]
 

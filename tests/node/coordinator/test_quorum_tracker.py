@@ -1,4 +1,4 @@
-"""The shares of a batch for other nodes: their payloads, and when far replicas get theirs."""
+"""The shares of a batch for other nodes: their payloads, and when replicas in other sites get theirs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ INDEX = array("i", [1, 2]).tobytes()
 
 
 def test_primary_and_fallback_get_the_sets() -> None:
-    """A fallback learns whose they are, and keeps them apart from its own."""
+    """A fallback also learns the hint's target, and stores the sets apart from its own."""
     pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     for what, owner, wanted in ((quorum.WRITE, None, (WRITE, b"")), (quorum.HINT, "n3", (HINT, b"n3"))):
         payload = encode_share(pending, what, INDEX, owner and NodeId(owner), 0, 7)
@@ -34,15 +34,17 @@ def test_primary_and_fallback_get_the_sets() -> None:
 
 def test_reader_gets_fingerprints_instead_of_values() -> None:
     pending = flight_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
-    count, digests, prints, _ = packets.decode_reads([encode_share(pending, quorum.READ, INDEX, None, 0, 7)])
+    count, digests, fingerprints, _ = packets.decode_reads(
+        [encode_share(pending, quorum.READ, INDEX, None, 0, 7)]
+    )
     assert (count, bytes(digests)) == (2, pending.batch.digest(1) + pending.batch.digest(2))
     held = versions.fingerprint(pending.batch.digest(1), pending.before(1))
-    assert bytes(prints) == held.to_bytes(8, "little") + bytes(8)
+    assert bytes(fingerprints) == held.to_bytes(8, "little") + bytes(8)
 
 
 @pytest.mark.parametrize(("left_ns", "timeout_ms"), [(5_000_000, 5), (-1, 1), (1, 1), (1 << 62, 0xFFFFFFFF)])
-def test_forward_has_the_time_that_is_left(left_ns: int, timeout_ms: int) -> None:
-    """A little, where there is none: the other side must not take 0 for "for ever"."""
+def test_forward_carries_the_remaining_timeout(left_ns: int, timeout_ms: int) -> None:
+    """The timeout is at least 1 ms, because the receiver must not take 0 for no timeout."""
     pending = flight_of((SET, b"a"), (SET, b"b"), (GET, b"c"))
     pending.deadline_ns = 10 + left_ns
     found = packets.decode_operations([encode_share(pending, quorum.FORWARD, INDEX, None, 10, 7)])
@@ -50,8 +52,8 @@ def test_forward_has_the_time_that_is_left(left_ns: int, timeout_ms: int) -> Non
     assert (bytes(found[0].kinds[:2]), found[0].payload(0)) == (bytes((SET, GET)), b"1")
 
 
-def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> None:
-    """Writes to far nodes take long, and say nothing of reads."""
+def test_remote_reads_are_deferred_by_the_hedge_delay_of_the_slowest_local_reader() -> None:
+    """Writes to other sites are slow, and do not affect the delay of reads."""
     nodes = [NodeId("near"), NodeId("next door"), NodeId("far")]
     shares = [(quorum.READ, 0, -1, 1, b""), (quorum.WRITE, 2, -1, 1, b""), (quorum.SPARE, 2, -1, 1, INDEX)]
 
@@ -66,14 +68,14 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
             assert pending.deferred.due_ns == LEAST_NS
             quorums._defer_spare_reads(pending, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
             assert pending.deferred.due_ns == FIRST_NS
-            # No read of this batch waits, so nobody is asked, now or later.
+            # No read of this batch is waiting, so no deferred read is sent, now or later.
             assert not quorums.send_deferred_reads(pending)
             assert pending.deferred is None
 
     run(scenario())
 
 
-def test_far_replicas_are_asked_at_once_if_a_near_one_cannot_read() -> None:
+def test_remote_replicas_are_asked_at_once_if_one_in_the_local_site_cannot_read() -> None:
     async def scenario() -> None:
         async with Cluster(4, zones=("a", "a", "a", "b")) as cluster:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
@@ -87,7 +89,7 @@ def test_far_replicas_are_asked_at_once_if_a_near_one_cannot_read() -> None:
     run(scenario())
 
 
-def test_far_replicas_are_asked_if_the_coordinator_cannot_read() -> None:
+def test_remote_replicas_are_asked_if_the_coordinator_cannot_read() -> None:
     async def scenario() -> None:
         async with Cluster(3, zones=("a", "a", "b")) as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok

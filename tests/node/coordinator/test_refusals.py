@@ -1,4 +1,4 @@
-"""Operations that a batch leaves, as together they are more than may be read at once."""
+"""Operations that a batch refuses, or leaves to the slow path because they exceed the read limit together."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.node.store import flight_of
 
 
 async def prepare(cluster: Cluster) -> None:
-    """n1 may read 1 MiB at once; of k it has a newer value than the others, whose hints are gone."""
+    """Limit n1's reads to 1 MiB at once, and give it a newer value of k than the others, with no hints."""
     assert (await cluster.set("n2", b"k", b"old")).ok
     for number in range(4):
         assert (await cluster.set("n1", b"big%d" % number, b"x" * 500_000)).ok
@@ -30,7 +30,7 @@ async def prepare(cluster: Cluster) -> None:
     cluster.node("n1").store.read_bytes_max = 1 << 20
 
 
-def test_a_read_before_a_write_that_is_left_is_answered() -> None:
+def test_read_before_a_write_that_is_left_to_the_slow_path_is_answered() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await prepare(cluster)
@@ -45,7 +45,7 @@ def test_a_read_before_a_write_that_is_left_is_answered() -> None:
     run(scenario())
 
 
-def test_what_such_a_batch_held_is_given_back() -> None:
+def test_batch_over_the_read_limit_releases_its_memory() -> None:
     """With n3 down the answer of n2 is the last one."""
 
     async def scenario() -> None:
@@ -61,7 +61,7 @@ def test_what_such_a_batch_held_is_given_back() -> None:
     run(scenario())
 
 
-def test_a_read_does_not_see_the_write_before_it_that_the_disk_refuses() -> None:
+def test_read_does_not_see_an_earlier_write_that_the_disk_refuses() -> None:
     def refuse(*arguments: object) -> int:
         raise StorageFull("no room")
 
@@ -78,7 +78,7 @@ def test_a_read_does_not_see_the_write_before_it_that_the_disk_refuses() -> None
     run(scenario())
 
 
-def test_the_quorum_of_one_request_is_not_that_of_the_next() -> None:
+def test_quorum_option_of_one_request_does_not_apply_to_the_next() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await cluster.isolate("n1")
@@ -89,13 +89,13 @@ def test_the_quorum_of_one_request_is_not_that_of_the_next() -> None:
     run(scenario())
 
 
-@pytest.mark.parametrize(("place", "error"), [(0, StorageFull), (3, Misrouted)])
-def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: type[Exception]) -> None:
+@pytest.mark.parametrize(("position", "error"), [(0, StorageFull), (3, Misrouted)])
+def test_only_a_primary_gives_its_full_disk_as_the_reason(position: int, error: type[Exception]) -> None:
     """Any other node was the wrong one to ask, so the sender must route the write again."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
-            coordinator = cluster.node(cluster.preference(b"k")[place])
+            coordinator = cluster.node(cluster.preference(b"k")[position])
             coordinator.health.write_error = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED

@@ -1,4 +1,4 @@
-"""Writes that cross a slow link once."""
+"""Cross-site write relaying: each write crosses a slow link only once."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def index(*operations: int) -> bytes:
 
 
 def test_each_set_is_sent_to_a_site_once() -> None:
-    """Nodes 1 and 2 are near, the others in two other sites; reads are not passed on."""
+    """Nodes 1 and 2 are in the local site, and the others in two remote sites. Reads are not relayed."""
     sites = (0, 0, 0, 1, 1, 1, 2)
     shares = [
         (quorum.WRITE, 1, -1, 3, index(0, 1, 2)),
@@ -35,16 +35,17 @@ def test_each_set_is_sent_to_a_site_once() -> None:
         (quorum.READ, 3, -1, 3, index(3)),
         (quorum.READ, 4, -1, 3, index(3)),
     ]
-    direct, passed = by_relay(shares, sites)
+    direct, relayed = by_relay(shares, sites)
     assert direct == [*shares[:3], (quorum.WRITE, 4, -1, 3, index(1)), *shares[5:]]
-    assert passed == {
+    assert relayed == {
         2: [((quorum.WRITE, 4, -1, 3, index(0)), index(0)), ((quorum.WRITE, 5, -1, 3, index(2)), index(1))],
         3: [((quorum.WRITE, 5, -1, 3, index(1)), index(0))],
     }
 
 
 def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
-    """While it was there, and afterwards, whatever number of copies it has: its nodes pass them on."""
+    """This holds while it is connected and after it reconnects, because its nodes relay to its other
+    replicas."""
 
     async def scenario(bed: Testbed) -> tuple[list[float], int]:
         await bed.set_properties(n=SITES, w="local", r="local")
@@ -61,7 +62,9 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
             await bed.sleep(10)
             sent.append(float(bed.traffic_bytes()[0, 1] - before) / len(part) / 1000)
         stored = [bed.cluster.shape.digest(key) for key in keys]
-        return sent, sum(bool(one) for node in bed.nodes[1::2] for one in node.node.store.sets(stored))
+        return sent, sum(
+            bool(encoded) for node in bed.nodes[1::2] for encoded in node.node.store.sets(stored)
+        )
 
     sent, held = measure(
         scenario, steady(nodes=4, zones=2, sync="interval"), link=[[FAST, SLOW], [SLOW, FAST]]
@@ -70,8 +73,8 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
     assert max(sent) < 1.2
 
 
-def test_a_node_in_between_that_dies_takes_no_write_with_it() -> None:
-    """Hints bring what it has not passed on."""
+def test_relay_that_dies_loses_no_write() -> None:
+    """Hinted handoff delivers the writes that it has not relayed."""
 
     async def scenario() -> None:
         async with Cluster(5, zones=("a", "b", "b", "b", "a")) as cluster:

@@ -23,7 +23,7 @@ def bucket_with(**properties):
     return Bucket(b"0", 1, 0, BucketProperties(**properties), True, None)
 
 
-def choice_of(bucket, layout=LAYOUT, down=(), unlinked=(), **facts):
+def routing_inputs_of(bucket, layout=LAYOUT, down=(), unlinked=(), **facts):
     """``unlinked`` nodes are up, but have no link to this one."""
     view = View(1, layout, ME, {*layout.names} - {*down, *unlinked})
     modes = {bucket.name: mode} if (mode := mode_of(bucket)) else {}
@@ -47,9 +47,9 @@ def choice_of(bucket, layout=LAYOUT, down=(), unlinked=(), **facts):
 )
 def test_direct_reads_need_intersecting_quorums_of_live_primaries(properties, down, is_direct):
     bucket = bucket_with(**properties)
-    choice = choice_of(bucket, down=LAYOUT.names[1 : 1 + down])
-    assert any(Routes(choice).direct_partitions(bucket)) == is_direct
-    assert not Routes(choice, refilling=frozenset(["n004"])).direct_partitions(bucket)
+    inputs = routing_inputs_of(bucket, down=LAYOUT.names[1 : 1 + down])
+    assert any(Routes(inputs).direct_partitions(bucket)) == is_direct
+    assert not Routes(inputs, refilling=frozenset(["n004"])).direct_partitions(bucket)
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,9 @@ def test_direct_reads_need_intersecting_quorums_of_live_primaries(properties, do
     ],
 )
 def test_a_read_waits_for_one_more_replica_during_a_refill(layout, r, unreached, widened):
-    routes = Routes(choice_of(bucket_with(), layout), refilling=frozenset(["n001"]), unreached=unreached)
+    routes = Routes(
+        routing_inputs_of(bucket_with(), layout), refilling=frozenset(["n001"]), unreached=unreached
+    )
     assert routes.widened(QuorumSizes(r, 2, 0, 0), 3).r == widened
 
 
@@ -82,10 +84,10 @@ def test_a_read_waits_for_one_more_replica_during_a_refill(layout, r, unreached,
 )
 def test_commands_are_relayed_if_running_primaries_are_missing_from_the_quorum(properties, cut, is_relayed):
     bucket, names = bucket_with(n=TWO_EACH, **properties), [THREE_SITES.names[number] for number in cut]
-    assert set(Routes(choice_of(bucket, THREE_SITES, unlinked=names)).coordinators(bucket) == NO_NODE) == {
-        is_relayed
-    }
-    assert NO_NODE not in Routes(choice_of(bucket, THREE_SITES, down=names)).coordinators(bucket)
+    assert set(
+        Routes(routing_inputs_of(bucket, THREE_SITES, unlinked=names)).coordinators(bucket) == NO_NODE
+    ) == {is_relayed}
+    assert NO_NODE not in Routes(routing_inputs_of(bucket, THREE_SITES, down=names)).coordinators(bucket)
 
 
 @pytest.mark.parametrize(
@@ -94,21 +96,21 @@ def test_commands_are_relayed_if_running_primaries_are_missing_from_the_quorum(p
 )
 def test_no_fallback_replaces_an_unlinked_primary_that_serves_its_own_site(layout, w, has_fallback):
     bucket = bucket_with(w=w)
-    routes = Routes(choice_of(bucket, layout, unlinked=["n001"]))
+    routes = Routes(routing_inputs_of(bucket, layout, unlinked=["n001"]))
     assert (NO_NODE not in routes.reachable(bucket, routes.view.targets(3))) == has_fallback
 
 
 def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():
     bucket, lost = bucket_with(), frozenset(LAYOUT.names[1:3])
-    before = choice_of(bucket)
+    before = routing_inputs_of(bucket)
     usual = Routes(before).update_coordinators(bucket).chosen
     is_affected = (usual == 1) | (usual == 2)
-    missing = Routes(choice_of(bucket, down=lost, missing=lost)).update_coordinators(bucket)
+    missing = Routes(routing_inputs_of(bucket, down=lost, missing=lost)).update_coordinators(bucket)
     assert list(missing.waits) == list(is_affected)
-    changing = Routes(choice_of(bucket, demoted=lost), (before,)).update_coordinators(bucket)
+    changing = Routes(routing_inputs_of(bucket, demoted=lost), (before,)).update_coordinators(bucket)
     assert list(changing.waits) == list(is_affected & (changing.chosen == 0))
     assert list(missing.chosen) == list(changing.chosen)
-    anywhere = choice_of(bucket_with(updates="anywhere"))
+    anywhere = routing_inputs_of(bucket_with(updates="anywhere"))
     for routes in (Routes(before, holds_updates=True), Routes(before, (anywhere,))):
         assert list(routes.update_coordinators(bucket).waits) == list(usual == 0)
 
@@ -118,17 +120,17 @@ def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():
 )
 def test_the_number_of_nodes_that_coordinate_the_updates_of_a_bucket(updates, counts):
     buckets = Scripted(n=5, updates=updates).store.buckets
-    routes = Routes(choice_of(buckets.get(b"0")))
+    routes = Routes(routing_inputs_of(buckets.get(b"0")))
     routing = Routing(lambda: routes, buckets, None)
-    questions = routing.route, lambda *key: routing.route(*key, single=True), routing.earlier_coordinator
-    assert [len({ask(b"0", b"%d" % key) for key in range(60)}) for ask in questions] == counts
+    lookups = routing.route, lambda *key: routing.route(*key, single=True), routing.earlier_coordinator
+    assert [len({lookup(b"0", b"%d" % key) for key in range(60)}) for lookup in lookups] == counts
     routing.check_options(b"0", RequestOptions(r=5, w="each"))
     with pytest.raises(InvalidRequest, match="pw=6"):
         routing.check_options(b"0", RequestOptions(pw=6))
 
 
 @pytest.mark.parametrize(
-    ("facts", "site", "skipped"),
+    ("state", "site", "skipped"),
     [
         ({"down": ["n002"]}, 2, set()),
         ({"down": ["n002"], "unfit": frozenset(["n005"])}, 0, {"n002", "n005"}),
@@ -136,11 +138,11 @@ def test_the_number_of_nodes_that_coordinate_the_updates_of_a_bucket(updates, co
         ({"down": ["n002", "n005", "n003"], "unfit": frozenset([ME])}, 1, {"n002", "n005", "n003", ME}),
     ],
 )
-def test_the_next_site_by_name_stands_in_for_a_home(facts, site, skipped):
+def test_next_site_by_name_is_the_fallback_for_a_home(state, site, skipped):
     bucket = bucket_with(n=TWO_EACH, w="local", home="z2")
-    choice = choice_of(bucket, THREE_SITES, **facts)
-    assert set(choice.coordinators(choice.rule(bucket)) % 3) == {site}
-    assert choice.primaries_to_mark_stale(choice.rule(bucket)) == skipped
+    inputs = routing_inputs_of(bucket, THREE_SITES, **state)
+    assert set(inputs.coordinators(inputs.rule(bucket)) % 3) == {site}
+    assert inputs.primaries_to_mark_stale(inputs.rule(bucket)) == skipped
 
 
 def test_only_buckets_with_local_writes_follow_the_routes_of_the_site():
@@ -148,9 +150,9 @@ def test_only_buckets_with_local_writes_follow_the_routes_of_the_site():
         bucket_with(n=TWO_EACH, w="local"),
         FailbackState(bypassed=frozenset(["n004"]), is_contested=True),
     )
-    site = Routes(choice_of(local, THREE_SITES, failbacks={b"0": lag}), avoided=frozenset(["n001"]))
+    site = Routes(routing_inputs_of(local, THREE_SITES, failbacks={b"0": lag}), avoided=frozenset(["n001"]))
     for bucket, lagging in ((local, {"n001", "n004"}), (bucket_with(n=TWO_EACH, home="z0"), {"n002"})):
-        routes = Routes(choice_of(bucket, THREE_SITES), avoided=frozenset(["n002"]), site_routes=site)
+        routes = Routes(routing_inputs_of(bucket, THREE_SITES), avoided=frozenset(["n002"]), site_routes=site)
         assert (routes.lagging(bucket), routes.update_coordinators(bucket).waits.any()) == (
             lagging,
             bucket is local,

@@ -7,7 +7,7 @@ from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from tests.node.cluster import Cluster, run
 
 
-def test_updates_of_a_key_meet_at_one_primary_that_is_fit() -> None:
+def test_updates_of_a_key_go_to_its_first_primary_that_is_not_demoted() -> None:
     """Reads, and writes that need no old value, stay at a node that holds the key."""
 
     async def scenario() -> None:

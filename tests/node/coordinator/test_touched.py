@@ -1,4 +1,4 @@
-"""A new coordinator remembers the keys that it uses while a former one has not confirmed the change."""
+"""A new coordinator records the keys that it uses until the former one has confirmed the takeover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A coordinator gives up on replicas in time, keeps hints for them, and tells its client why."""
+"""A coordinator times out replicas, stores hints for them, and reports the reasons to its client."""
 
 from __future__ import annotations
 
@@ -54,12 +54,12 @@ def test_only_the_relay_can_report_that_it_does_not_reach_a_replica():
 def test_a_silent_replica_is_given_up_early_only_if_no_client_waits_for_it():
     node = Scripted(n=5)
     request, now_ns = node.submit([(SET, 1)], w=2), node.batches.now_ns()
-    silent, lose = node.peers.sent[-1][0], node.batches.quorums.unanswered.abandon_unneeded
-    lose([silent], now_ns + 1)
+    silent, abandon = node.peers.sent[-1][0], node.batches.quorums.unanswered.abandon_unneeded
+    abandon([silent], now_ns + 1)
     node.peers.answer(0)
-    lose([silent], now_ns)
+    abandon([silent], now_ns)
     assert (request.done, node.hints.waiting) == (True, set())
-    lose([silent], now_ns + 1)
+    abandon([silent], now_ns + 1)
     assert node.hints.waiting == {silent}
 
 
@@ -98,7 +98,7 @@ def test_latencies_are_observed_once_for_each_operation_and_replica():
     assert [sum(histogram.counts) for histogram in histograms] == [1, 2, 4, 8]
 
 
-def test_other_sites_are_read_once_the_near_replica_is_late():
+def test_other_sites_are_read_once_the_replica_in_the_local_site_is_late():
     node = three_sites()
     node.submit([(GET, 1)], r=2)
     node.tick(FIRST_NS // 1_000_000 - 1)
@@ -134,7 +134,7 @@ def test_a_forwarded_read_is_repeated_unless_its_pipeline_writes(is_broken):
 
 
 @pytest.mark.parametrize("fault", ["is_silent", "send"])
-def test_a_write_that_never_left_may_go_to_another_coordinator(fault):
+def test_write_that_was_never_sent_may_go_to_another_coordinator(fault):
     node = Scripted()
     setattr(node.peers, fault, lambda *arguments: fault == "is_silent")
     assert node.submit([(SET, key_elsewhere(node.batches))]).replies[0].status == columns.AGAIN

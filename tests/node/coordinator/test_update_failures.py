@@ -85,10 +85,10 @@ def test_a_refusal_of_the_disk_degrades_the_node_at_once(step):
 
 @pytest.mark.parametrize("kind", [StorageFull, LimitReached])
 def test_a_commit_that_fails_after_its_first_hint_may_have_been_applied(kind):
-    node, told, key = Scripted(down=LAYOUT.names[1:], w=1), [], key_elsewhere(Scripted().batches)
+    node, failures, key = Scripted(down=LAYOUT.names[1:], w=1), [], key_elsewhere(Scripted().batches)
     node.hints.add_sets = Mock(side_effect=[1, kind("no room")])
-    assert commit(node, *2 * [changed(node, key, is_foreign=True)], done=told.append) is None
-    (error,) = told[0].values()
+    assert commit(node, *2 * [changed(node, key, is_foreign=True)], done=failures.append) is None
+    (error,) = failures[0].values()
     assert (error.maybe_applied, isinstance(error, StorageFull)) == (True, kind is StorageFull)
 
 
@@ -108,7 +108,7 @@ def test_lost_hints_are_all_counted_and_logged_once_for_each_outage(caplog):
         (StorageError, SET, columns.FAILED),
     ],
 )
-def test_a_delete_is_retried_alone_only_if_other_writes_have_needed_the_room(kind, other, status):
+def test_delete_is_retried_alone_only_if_other_writes_needed_the_disk_space(kind, other, status):
     batch = batch_of([(columns.DELETE, 1), (other, 2)])
     batch.link()
     batch.routing[:2] = 2 * bytes((columns.HERE,))

@@ -1,4 +1,4 @@
-"""Updates in a batch ask first and write then, and answer as the handlers of their commands do."""
+"""Updates on the fast path do a quorum read before they write, and reply as their command handlers do."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ FORMS = (
 WORDS = {"V": ("1", "m", ""), "N": ("1", "-2", "0.1", "1e3", "inf", "999999999999999")}
 
 
-async def behind(one, *commands):
-    """The first primary of the key, which has missed these commands."""
-    first, second, _ = one.preference(KEY)[:3]
-    hear = one.deafen(first)
-    async with one.aside(first):
+async def stale_primary(cluster, *commands):
+    """Run commands that the key's first primary misses, and return that primary."""
+    first, second, _ = cluster.preference(KEY)[:3]
+    resume_merges = cluster.deafen(first)
+    async with cluster.aside(first):
         for words in commands:
-            assert not (await one.connect(second).call(*words.encode().split())).startswith(b"-")
-    hear()
+            assert not (await cluster.connect(second).call(*words.encode().split())).startswith(b"-")
+    resume_merges()
     return first
 
 
@@ -76,11 +76,12 @@ def test_pipelines_are_answered_like_transactions(nodes, ttl_ms):
 
 @pytest.mark.parametrize("words", ["SADD k m", "HSET k f v", "ZADD k 1 m", "HINCRBY k f 1"])
 def test_a_refused_collection_never_hides_the_value_that_its_coordinator_has_missed(words):
-    """No replica stores anything else than the value, so nothing depends on the coordinator's survival."""
+    """The replicas store nothing but that value, so the outcome does not depend on the coordinator's
+    survival."""
 
     async def scenario():
         async with Cluster(3) as cluster:
-            first = await behind(cluster, "SET k old")
+            first = await stale_primary(cluster, "SET k old")
             known = {cluster.holds(name, KEY) for name in cluster.names}
             assert (await cluster.connect(first).call(*words.encode().split())).startswith(b"-WRONGTYPE")
             await cluster.pass_s(0.01)
@@ -100,10 +101,10 @@ def test_a_refused_collection_never_hides_the_value_that_its_coordinator_has_mis
         (["SET k old"], "ZINCRBY k 1 m", b"-WRONGTYPE"),
     ],
 )
-def test_a_coordinator_that_is_behind_asks_before_it_writes(missed, words, reply):
+def test_stale_coordinator_does_a_quorum_read_before_it_writes(missed, words, reply):
     async def scenario():
         async with Cluster(3) as cluster:
-            first = await behind(cluster, *missed)
+            first = await stale_primary(cluster, *missed)
             assert not cluster.holds(first, KEY)
             assert (await cluster.connect(first).call(*words.encode().split())).startswith(reply)
 
@@ -117,8 +118,10 @@ def test_of_many_claims_at_many_nodes_one_wins_and_no_append_is_lost():
             for client in clients:
                 client.send(command(b"SETNX", KEY, b"") + command(b"APPEND", KEY, b"x") * 3)
             replies = [await client.wait(4) for client in clients]
-            assert sorted(some[0] for some in replies) == [b":0\r\n"] * 9 + [b":1\r\n"]
-            assert sorted(int(reply[1:]) for some in replies for reply in some[1:]) == list(range(1, 31))
+            assert sorted(client_replies[0] for client_replies in replies) == [b":0\r\n"] * 9 + [b":1\r\n"]
+            assert sorted(
+                int(reply[1:]) for client_replies in replies for reply in client_replies[1:]
+            ) == list(range(1, 31))
 
     run(scenario())
 
@@ -141,8 +144,8 @@ def test_an_update_without_a_read_quorum_writes_nothing():
     run(scenario())
 
 
-def test_an_answer_is_not_made_of_a_replica_that_could_not_store_the_news():
-    """The own replica has a value that the others have deleted, and its disk is full."""
+def test_update_is_not_answered_from_a_replica_that_could_not_store_the_newer_version():
+    """The local replica has a value that the others have deleted, and its disk is full."""
 
     def refuse(*arguments):
         raise StorageFull("no room")
@@ -150,14 +153,14 @@ def test_an_answer_is_not_made_of_a_replica_that_could_not_store_the_news():
     async def scenario():
         async with Cluster(3) as cluster:
             assert (await cluster.set("n1", KEY, b"old", w=3)).ok
-            first = await behind(cluster, "DEL k")
+            first = await stale_primary(cluster, "DEL k")
             cluster.engines[first].write_batch = refuse
             assert await cluster.connect(first).call(b"SETNX", KEY, b"new") == b":1\r\n"
 
     run(scenario())
 
 
-def test_an_update_runs_by_itself_if_the_view_changes_while_it_asks():
+def test_update_is_applied_once_if_the_view_changes_during_its_quorum_read():
     async def scenario():
         async with Cluster(3) as cluster:
             first, second, _ = cluster.preference(KEY)
@@ -195,7 +198,7 @@ def test_updates_from_two_connections_on_one_coordinator_are_serial() -> None:
 
 
 def test_updates_through_nodes_that_do_not_hold_the_key_meet_at_one_coordinator() -> None:
-    """A command goes to the first live primary from all of them, so they do not update a key side by side."""
+    """Every node forwards to the first live primary, so no two nodes update the key concurrently."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -211,8 +214,8 @@ def test_updates_through_nodes_that_do_not_hold_the_key_meet_at_one_coordinator(
     run(scenario())
 
 
-def test_the_empty_key_is_at_every_replica() -> None:
-    """Through nodes that hold it and nodes that forward it, and for one that was away."""
+def test_empty_key_is_replicated_like_any_other() -> None:
+    """It is written through its replicas, and through a node that forwards it."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -227,7 +230,7 @@ def test_the_empty_key_is_at_every_replica() -> None:
 
 
 def test_a_delete_covers_what_r_replicas_know_and_not_just_its_coordinator() -> None:
-    """With a coordinator that is behind, DEL would say "not there" of an acknowledged value, or leave it."""
+    """Otherwise a stale coordinator's DEL would report an acknowledged value as absent, or leave it."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -264,8 +267,8 @@ def test_commands_over_many_keys_reach_every_coordinator_and_their_replies_are_j
     run(scenario())
 
 
-def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() -> None:
-    """ "-UNAVAILABLE" alone is safe to try again; "may have been applied" is not."""
+def test_command_without_a_quorum_is_refused_or_has_an_unknown_outcome() -> None:
+    """A bare ``-UNAVAILABLE`` is safe to retry, but an error with "may have been applied" is not."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -278,7 +281,7 @@ def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() 
                 assert b"may have been applied" not in reply, words
             await cluster.heal()
             assert await client.call(b"GET", KEY) == bulk(b"v")
-            # Its read is answered, and then the others are gone.
+            # The quorum read succeeds, and then the other replicas are cut off.
 
             def change(record: Record) -> None:
                 record.put(b"unknown")
@@ -296,8 +299,9 @@ def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() 
 # Whole buckets.
 
 
-def test_a_key_that_was_written_by_clocks_far_ahead_goes_on_from_there() -> None:
-    """The clocks were corrected and the nodes restarted. Its writes draw no other keys along."""
+def test_key_with_timestamps_far_in_the_future_stays_writable() -> None:
+    """The clocks were corrected and the nodes restarted. The key's writes do not raise other keys'
+    timestamps."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -357,8 +361,8 @@ def test_errors_of_redis_clients_say_why_each_replica_did_not_answer() -> None:
 # Listing, counting, explaining.
 
 
-def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> None:
-    """Nothing comes between the look at the records and the commit, so none of two such changes is lost."""
+def test_transaction_is_atomic_and_builds_on_what_r_replicas_know() -> None:
+    """Nothing comes between the read of the records and the commit, so no concurrent change is lost."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -383,8 +387,8 @@ def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> N
     run(scenario())
 
 
-def test_a_read_keeps_a_value_that_leaves_the_node_while_it_asks() -> None:
-    """The other replicas only answer that they have the same."""
+def test_read_keeps_a_value_that_is_removed_locally_during_its_quorum_read() -> None:
+    """The other replicas only confirm the fingerprint, and send no value."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

@@ -16,7 +16,7 @@ AMOUNTS = st.integers(-LIMIT, LIMIT - 1)
 
 
 @given(AMOUNTS)
-def test_text_stands_for_the_same_amount(units: int) -> None:
+def test_text_round_trips_to_the_same_amount(units: int) -> None:
     text = text_of(units)
     assert units_of(text) == units
     assert Fraction(text.decode()) == Fraction(units, UNIT)
@@ -31,14 +31,14 @@ def test_text_stands_for_the_same_amount(units: int) -> None:
         "\u0661".encode(),
     ],
 )
-def test_what_no_counter_writes_is_no_amount(text: bytes) -> None:
-    """Else INCR would count on from what is a string in Redis."""
+def test_text_that_no_counter_writes_is_not_an_amount(text: bytes) -> None:
+    """Otherwise INCR would increment a value that Redis treats as a plain string."""
     assert units_of(text) is None
 
 
 @given(st.lists(AMOUNTS.filter(lambda units: abs(units) < LIMIT // 8), max_size=6), st.randoms())
 def test_sums_are_equal_in_any_order(amounts: list[int], random) -> None:
-    """Floats would give 0.1 + 0.2 one text here, and another one there."""
+    """With floats, replicas that add in different orders would print different sums."""
     texts = []
     for _ in range(2):
         payload = b"0"
@@ -49,8 +49,8 @@ def test_sums_are_equal_in_any_order(amounts: list[int], random) -> None:
     assert texts[0] == texts[1] == text_of(sum(amounts))
 
 
-def test_total_beside_text_leaves_the_text() -> None:
-    """Another client has written it meanwhile; a reader gets what was written."""
+def test_total_concurrent_with_non_numeric_text_leaves_the_text() -> None:
+    """Another client has written the text concurrently, and a reader gets it unchanged."""
     assert add_up(0, b"text", 3 * UNIT) == b"text"
     assert add_up(0, None, 3 * UNIT) == b"3"
     assert add_up(typed.HASH, b"1.5", UNIT // 2) == b"2"

@@ -1,4 +1,4 @@
-"""Listeners hear of the changes that they asked for, once, until they leave."""
+"""Change feed listeners are notified once of each change that they subscribed to, until they unsubscribe."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def remove_all(store):
     store.remove(list(entries_of(store.engine)))
 
 
-def test_each_listener_of_a_key_hears_until_it_leaves(store):
+def test_each_listener_of_a_key_is_notified_until_it_unsubscribes(store):
     first, second, token = Mock(), Mock(), half_of(record_of(store, b"k").digest)
     for listener in (first, second, first):
         store.changes.listen(token, listener)
@@ -55,7 +55,7 @@ def test_listeners_of_similar_digests_do_not_silence_a_key(store, count):
     listener.assert_called_once()
 
 
-def test_a_bucket_listener_hears_writes_and_the_removal_of_visible_records(store):
+def test_bucket_listener_is_notified_of_writes_and_the_removal_of_visible_records(store):
     listener, field = Mock(), bytes((typed.HASH,)) + b"expiring"
     put(store, b"deleted", None)
     add(store, b"h", typed.HASH, {b"lasting": b"1", b"expiring": b"1"})
@@ -71,7 +71,7 @@ def test_a_bucket_listener_hears_writes_and_the_removal_of_visible_records(store
     assert not store.changes.has_listeners
 
 
-def test_only_expiring_evicted_and_removed_records_end(store):
+def test_end_listener_is_notified_only_of_expiring_or_evicted_records(store):
     ended = []
     store.changes.listen_to_ends(lambda entry, following: partial(ended.append, entry.name[4:]))
     for key, expires_at_ms in ((b"lasting", -1), (b"expiring", NOON + 5), (b"evicted", -1)):

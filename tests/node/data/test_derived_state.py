@@ -31,7 +31,7 @@ class Removals(WriteObserver):
 
 
 @pytest.mark.parametrize("as_elements", [False, True])
-def test_a_removal_reaches_all_that_follow_the_store(as_elements):
+def test_removal_reaches_trees_observers_and_listeners(as_elements):
     side, observer, on_removed, changed = Side(), Removals(), Mock(), {}
     empty_roots, digests = side.roots(), [address(1)]
     side.fill([1])
@@ -59,7 +59,7 @@ def test_a_merge_over_an_unreadable_record_asks_for_its_repair(size):
     assert list(side.trees.unreadable) == [address(3)]
 
 
-def test_a_comparison_reads_on_while_its_answer_is_within_the_read_limit():
+def test_comparison_continues_while_its_answer_is_within_the_read_limit():
     side = Side()
     side.fill(range(5), bytes(MIB - len(one(1, 1, b""))))
     digests = [address(key) for key in range(5)]
@@ -69,7 +69,7 @@ def test_a_comparison_reads_on_while_its_answer_is_within_the_read_limit():
     assert [len(side.store.sets(digests, limit)) for limit in (None, MIB)] == [5, 1]
 
 
-def test_the_clock_follows_a_stamp_at_the_limit():
+def test_hybrid_clock_follows_a_timestamp_at_the_limit():
     side = Side()
     limit = side.store.timestamp_limit()
     side.put(1, one(1, limit - STAMP))
@@ -84,7 +84,7 @@ def test_a_sealed_bucket_refuses_sets_with_the_digests_of_another_generation():
 
 
 @pytest.mark.parametrize("count", [5, 600])
-def test_trees_take_in_a_converted_bucket(count):
+def test_trees_add_a_converted_bucket(count):
     side = Side()
     trees, side.trees = side.trees, Trees(3)
     side.build()

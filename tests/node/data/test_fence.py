@@ -1,4 +1,4 @@
-"""The fence ranks updates by the change of coordinators that they follow."""
+"""The fence orders updates by the takeover (change of coordinators) that they follow."""
 
 from __future__ import annotations
 
@@ -36,7 +36,9 @@ def least(backdating: FencedBackdating, known: int, writer: int = OTHER, *, is_c
         (NOW + STEP, NOW + STEP + 1),
     ],
 )
-def test_an_update_skips_stamps_between_the_floor_and_the_fence(known: int, expected: int) -> None:
+def test_update_skips_timestamps_between_the_backdating_limit_and_the_fence(
+    known: int, expected: int
+) -> None:
     assert least(after_a_change()[0], known) == expected
 
 

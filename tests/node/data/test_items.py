@@ -1,4 +1,4 @@
-"""Single keys on their way between nodes: names, digests, packets."""
+"""Records in transit between nodes: names, digests and packets."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ SET = versions.event(b"", [], 7, 9, 0, 0, -1, b"", b"v")
 
 
 def buckets() -> BucketRegistry:
-    """``plain``, and ``tagged`` whose keys lie together by their tags."""
+    """A registry with the default bucket ``plain``, and ``tagged``, which places keys by their hash tags."""
     found = BucketRegistry(MemoryEngine())
     found.set_properties(b"tagged", BucketProperties(tags=True), 1)
     return found
 
 
 @pytest.mark.parametrize("bucket", [b"plain", b"tagged"])
-def test_one_key_has_one_digest_whoever_computes_it(bucket: bytes) -> None:
+def test_batch_and_record_compute_the_same_digest_for_a_key(bucket: bytes) -> None:
     """A batch and a record of the same key must find the same data."""
     known = buckets()
     keys = [b"", b"k", b"{a}1", b"{a}2", b"{}x", b"\xff" * 300]
@@ -31,12 +31,14 @@ def test_one_key_has_one_digest_whoever_computes_it(bucket: bytes) -> None:
         assert batch.append(columns.GET, digest.address_name(bucket, key), b"")
     hash_names(batch, known.placement_rules)
     named = [HashedKey.of(known.get(bucket), key) for key in keys]
-    assert [batch.digest(index) for index in range(batch.count)] == [one.digest for one in named]
-    assert [one.digest for one in named] == [digest_of_name(known.get(bucket), one.name) for one in named]
+    assert [batch.digest(index) for index in range(batch.count)] == [hashed.digest for hashed in named]
+    assert [hashed.digest for hashed in named] == [
+        digest_of_name(known.get(bucket), hashed.name) for hashed in named
+    ]
     assert (named[2].digest[:2] == named[3].digest[:2]) is (bucket == b"tagged")
 
 
-def test_elements_lie_beside_their_key() -> None:
+def test_element_digest_shares_its_first_half_with_its_key() -> None:
     bucket = buckets().get(b"plain")
     key, element = HashedKey.of(bucket, b"k"), HashedKey.of(bucket, b"k", b"\x01member")
     assert element.name == key.name + b"\x01member"
@@ -54,8 +56,8 @@ def test_longest_key_has_a_name_and_a_longer_one_is_refused() -> None:
 
 def test_items_arrive_as_they_were_sent() -> None:
     named = [HashedKey.of(buckets().get(b"plain"), key) for key in (b"a", b"b")]
-    packet = encode_items([(one.digest, one.name, SET) for one in named], 3, b"n3")
+    packet = encode_items([(hashed.digest, hashed.name, SET) for hashed in named], 3, b"n3")
     batch, stops, reasons, owners = packets.decode_sets([packet])
     assert (stops, reasons, owners) == ([2], [3], [b"n3"])
-    assert [batch.digest(index) for index in range(batch.count)] == [one.digest for one in named]
+    assert [batch.digest(index) for index in range(batch.count)] == [hashed.digest for hashed in named]
     assert bytes(batch.data).count(SET) == 2

@@ -1,4 +1,4 @@
-"""The memory limit spares the writes that free memory."""
+"""The memory limit exempts the writes that free memory."""
 
 from sadik.features.collections.stream_records import LAST_ID, MAX_DELETED
 from sadik.kernels import typed

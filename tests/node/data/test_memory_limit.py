@@ -1,4 +1,4 @@
-"""A node near its memory limit refuses growth, and takes the writes that need no memory."""
+"""A node near its memory limit refuses growth, and accepts the writes that need no memory."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_only_new_or_longer_values_add_data():
     assert not adds_data(name + DELETED_IDS[0], b"", one(1, 1))
 
 
-def test_an_overfull_replica_takes_deletes_of_large_values_beside_refused_writes():
+def test_overfull_replica_accepts_deletes_of_large_values_in_a_batch_with_refused_writes():
     side = Side()
     side.fill(range(3), bytes(1 << 20))
     side.store.memory.note(2, 1)

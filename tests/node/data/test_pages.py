@@ -1,4 +1,4 @@
-"""Pages keep to their limits, and together have each record once."""
+"""Pages respect their limits, and together contain each record once."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What a coordinator answers and keeps when a batch is uneven: repeated keys, big values, nodes that hold no
-replica, and disks that have not synced yet."""
+"""Coordinator edge cases: repeated keys in a batch, large values, non-replicas, and unsynced disks."""
 
 from __future__ import annotations
 
@@ -23,15 +22,15 @@ from tests.node.cluster import BUCKET, GET, SET, Cluster, payloads, run
 
 
 def forget_hints(cluster: Cluster, *names: str) -> None:
-    """As if they had been lost: nobody is told what it has missed."""
+    """Discard hints as if they were lost, so that no replica receives the writes that it has missed."""
     for name in names:
         hints = cluster.node(name).hints
         for owner in list(hints.owners()):
             hints.delivered(hints.take(owner, b"", 1000, 1 << 20).hints)
 
 
-def test_a_read_before_a_write_of_the_same_batch_has_the_value_before_it() -> None:
-    """Replicas merge a turn's writes before they compare its reads, and so answer with what comes later."""
+def test_read_before_a_write_in_the_same_batch_returns_the_earlier_value() -> None:
+    """Replicas merge a turn's writes before they compare its reads, and so answer with the later value."""
 
     async def scenario() -> None:
         for nodes in (3, 4):
@@ -51,7 +50,8 @@ def test_a_read_before_a_write_of_the_same_batch_has_the_value_before_it() -> No
 
 
 def test_a_read_before_a_write_of_the_same_batch_still_sees_what_others_wrote() -> None:
-    """What this node missed is newer than what it has, and not what its own later write replaced."""
+    """The missed write is newer than the local value, and the later write of the batch does not supersede
+    it."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -67,7 +67,7 @@ def test_a_read_before_a_write_of_the_same_batch_still_sees_what_others_wrote() 
 
 
 def test_a_batch_of_reads_beyond_the_read_limit_is_answered_in_parts() -> None:
-    """What is left out is to be run again: nobody is asked for it, and no answer is made up."""
+    """Reads over the limit get AGAIN: no replica is asked for them, and no answer is made up."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -88,7 +88,7 @@ def test_a_batch_of_reads_beyond_the_read_limit_is_answered_in_parts() -> None:
 
 
 def test_a_node_that_is_no_replica_does_not_become_one_by_reading() -> None:
-    """Its copy would never hear of later writes, nor of deletes, and would keep the partition occupied."""
+    """Its copy would receive neither later writes nor deletes, and would keep the partition occupied."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -103,8 +103,8 @@ def test_a_node_that_is_no_replica_does_not_become_one_by_reading() -> None:
     run(scenario())
 
 
-def test_a_set_that_is_known_counts_as_durable_only_once_it_is() -> None:
-    """In mode ``always`` a replica that has merged a set and not synced it yet has nothing to promise."""
+def test_already_merged_set_is_acknowledged_only_once_it_is_synced() -> None:
+    """In mode ``always``, a replica that has merged a version set must still wait for its fsync."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
@@ -116,18 +116,18 @@ def test_a_set_that_is_known_counts_as_durable_only_once_it_is() -> None:
                 stored, [(actor, timestamp)], actor, timestamp + 1, 0, 0, -1, b"", b"newer"
             )
             item = (cluster.digest(b"k"), b"\x010\x00\x01k", newer)
-            two = cluster.node("n2")
+            replica_node = cluster.node("n2")
             cluster.lives["n2"].worker.delay_s = 0.5
-            two.store.merge_items([item])
-            assert two.sync.pending(two.store.ticket_last)
+            replica_node.store.merge_items([item])
+            assert replica_node.sync.pending(replica_node.store.ticket_last)
             assert await push(cluster.node("n1").peers, NodeId("n2"), [item], "exchange") == b"\0"
-            assert not two.sync.pending(two.store.ticket_last)
+            assert not replica_node.sync.pending(replica_node.store.ticket_last)
 
     run(scenario())
 
 
-def test_reads_of_many_big_values_at_once_are_refused_before_they_are_in_memory() -> None:
-    """One MGET can name more than the memory there is."""
+def test_read_of_too_many_large_values_is_refused_before_they_are_loaded() -> None:
+    """One multi-key command can name more data than fits in memory."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -144,8 +144,8 @@ def test_reads_of_many_big_values_at_once_are_refused_before_they_are_in_memory(
     run(scenario())
 
 
-def test_what_reads_hold_while_others_have_not_answered_counts() -> None:
-    """A node that has stopped to answer must not fill the memory of those that read with it."""
+def test_reads_that_wait_for_a_replica_count_towards_bytes_held() -> None:
+    """An unresponsive replica must not fill the memory of the coordinators that read from it."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -161,7 +161,8 @@ def test_what_reads_hold_while_others_have_not_answered_counts() -> None:
 
 
 def test_a_write_after_a_read_is_newer_than_what_was_read() -> None:
-    """Also where the read value is of a node whose clock is ahead, and a third one has not answered yet."""
+    """This holds even if the value came from a node whose clock is ahead, and a third node has not
+    answered."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -180,8 +181,8 @@ def test_a_write_after_a_read_is_newer_than_what_was_read() -> None:
     run(scenario())
 
 
-def test_one_client_that_fails_does_not_keep_the_others_from_their_answers() -> None:
-    """Replies of many batches come in one turn."""
+def test_failing_callback_does_not_block_the_answers_of_other_clients() -> None:
+    """The replies to many batches arrive in one turn."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -201,7 +202,7 @@ def test_one_client_that_fails_does_not_keep_the_others_from_their_answers() -> 
 
 
 def test_a_record_in_a_last_writer_wins_bucket_has_one_value() -> None:
-    """What a read puts together is what a merge would leave."""
+    """A read combines the replicas' versions as a merge would."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -227,7 +228,8 @@ def test_a_record_in_a_last_writer_wins_bucket_has_one_value() -> None:
 
 
 def test_a_read_before_a_write_of_the_same_batch_sees_what_others_deleted() -> None:
-    """A delete that was acknowledged elsewhere counts, though the write behind the read stands beside it."""
+    """A delete that was acknowledged elsewhere counts, although the batch's later write is concurrent with
+    it."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -245,9 +247,10 @@ def test_a_read_before_a_write_of_the_same_batch_sees_what_others_deleted() -> N
     run(scenario())
 
 
-def test_a_write_that_a_fallback_refuses_is_nowhere() -> None:
-    """Its client is told that nothing was done: no other fallback may have been sent it. What the same batch
-    has read of it is read again.
+def test_write_that_a_fallback_refuses_is_stored_nowhere() -> None:
+    """The client is told that nothing was done, so no other fallback may have received the write.
+
+    A read of that key in the same batch is repeated.
     """
 
     async def scenario() -> None:
@@ -288,8 +291,8 @@ def test_a_write_that_a_fallback_refuses_is_nowhere() -> None:
     run(scenario())
 
 
-def test_a_replica_compares_more_than_it_may_read_at_once() -> None:
-    """Its sets may be larger than the coordinator's, by what the same batch has just written, say."""
+def test_replica_compares_more_data_than_its_read_limit() -> None:
+    """Its version sets may be larger than the coordinator's, for example by writes of the same batch."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -303,7 +306,7 @@ def test_a_replica_compares_more_than_it_may_read_at_once() -> None:
             assert [reply.value for reply in replies] == [key * 500_000 for key in keys]
             digests = b"".join(cluster.digest(key) for key in keys)
             found = cluster.node("n2").store.compare(5, digests, bytes(40))
-            # What differs is answered within the limit, and what one more read brings.
+            # Differing sets are returned up to the limit, plus the result of one more read.
             assert found.status == bytes((replica.DIFFERENT,) * 4 + (replica.UNREADABLE,))
             offsets = memoryview(found.set_offsets).cast("q")
             sets = [bytes(found.sets[offsets[index] : offsets[index + 1]]) for index in range(5)]
@@ -313,7 +316,8 @@ def test_a_replica_compares_more_than_it_may_read_at_once() -> None:
 
 
 def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
-    """One hint for anybody, and a coordinator with an empty disk would be sent all it asks for at once."""
+    """Otherwise a single hint would lift the limit, and a coordinator with an empty disk get everything at
+    once."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -323,8 +327,8 @@ def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
                 assert (await cluster.set(primaries[0], key, b"v" * 500_000, w=3)).ok
             replying = cluster.node(primaries[1])
             replying.store.read_bytes_max = 1 << 20
-            kept = cluster.holds(primaries[1], keys[0])
-            replying.hints.add_sets(NodeId("gone"), [(b"x" * 16, b"name", kept)])
+            stored = cluster.holds(primaries[1], keys[0])
+            replying.hints.add_sets(NodeId("gone"), [(b"x" * 16, b"name", stored)])
             digests = b"".join(cluster.digest(key) for key in keys)
             found = replying.store.compare(len(keys), digests, bytes(48))
             hinted = compare_with_hints(replying.store, replying.hints, bytearray(digests), bytearray(48))
@@ -335,8 +339,10 @@ def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
 
 
 def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
-    """A client names one big value in a few bytes, as often as it likes: all of them in memory at once end
-    the process. The rest is answered after it, and in order.
+    """A client can request one large value many times in a few bytes, and loading all copies would kill the
+    node.
+
+    The reads over the limit are answered afterwards, in order.
     """
 
     async def scenario() -> None:
@@ -349,7 +355,7 @@ def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
             assert (await cluster.set(order[3], b"k", big)).ok
             store = cluster.node(order[3]).store
             store.read_bytes_max = limit
-            # What is kept, and what the same batch has written.
+            # First a stored value, then one that the same batch has written.
             for first in ([], [(SET, b"k", big)]):
                 answered: list[int] = []
                 request = cluster.submit(order[3], [*first, *[(GET, b"k", b"")] * 60])
@@ -375,7 +381,7 @@ def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
 
 
 def test_a_forward_by_a_newer_layout_is_not_coordinated_by_an_older_one() -> None:
-    """A founder that has not heard of its cluster yet would acknowledge alone what W nodes are to have."""
+    """A founder that has not heard of its cluster yet would acknowledge alone a write that needs W nodes."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -392,8 +398,8 @@ def test_a_forward_by_a_newer_layout_is_not_coordinated_by_an_older_one() -> Non
     run(scenario())
 
 
-def test_a_node_that_knows_no_layout_reads_nothing_instead_of_not_found() -> None:
-    """With no replicas known, none of them need to answer: that is no answer."""
+def test_node_without_a_layout_fails_reads_instead_of_answering_not_found() -> None:
+    """With no known replicas the quorum would be zero, which must not count as an answer."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -409,8 +415,8 @@ def test_a_node_that_knows_no_layout_reads_nothing_instead_of_not_found() -> Non
     run(scenario())
 
 
-def test_a_page_of_a_listing_ends_with_the_bytes_one_turn_may_read() -> None:
-    """Ten thousand keys of a megabyte each must not hold up everybody else for as long as that takes."""
+def test_listing_page_is_limited_to_the_bytes_that_one_turn_may_read() -> None:
+    """Listing ten thousand keys of a megabyte each must not block all other clients."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
@@ -432,7 +438,7 @@ def test_a_page_of_a_listing_ends_with_the_bytes_one_turn_may_read() -> None:
 
 
 def test_a_founder_does_not_forget_its_cluster_in_a_power_cut() -> None:
-    """With the layout of its first day it would serve alone, and keep what no replica ever hears of."""
+    """With its initial layout it would serve alone, and store writes that never reach a replica."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "never"}) as cluster:

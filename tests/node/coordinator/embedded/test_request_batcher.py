@@ -1,4 +1,4 @@
-"""Embedded requests share batches, and end properly when a batch leaves them undone."""
+"""Embedded requests share batches, and still complete when a batch leaves them undone."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def test_a_policy_chooses_the_coordinator_of_a_get():
 
 
 @in_virtual_time
-async def test_a_fallback_request_behind_one_that_is_kept_from_older_nodes():
+async def test_fallback_put_succeeds_after_a_put_that_older_nodes_cannot_coordinate():
     async with core_cluster(7) as cluster:
         down = cluster.preference(b"k")[:3]
         entry = cluster.preference(b"k")[3]
@@ -189,11 +189,11 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again():
         ask, counts = node.batches.updates.read_from_replicas, []
 
         def leave_out_the_last(batch, deadline_ns, options, then):
-            def on_read(pending, news):
+            def on_read(pending, newer):
                 counts.append(batch.count)
                 if len(counts) == 1:
                     batch.status[batch.count - 1] = columns.AGAIN
-                then(pending, news)
+                then(pending, newer)
 
             return ask(batch, deadline_ns, options, on_read)
 

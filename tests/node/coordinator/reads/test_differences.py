@@ -41,7 +41,7 @@ def read(node, *sets, r=5):
     return {cause: count.value for cause, count in node.instruments.repaired.items() if count.value}
 
 
-def test_each_replica_that_is_behind_is_repaired_and_counted_by_its_fault(caplog):
+def test_each_stale_replica_is_repaired_and_counted_by_cause(caplog):
     policy = Choosing(list)
     node = Scripted(n=5, read_repair=policy)
     assert read(node, NEW, OLD, b"", None, r=4) == {"own": 1, "stale": 1, "missing": 1, "unreadable": 1}
@@ -85,7 +85,7 @@ def test_a_read_is_stale_only_by_a_newer_write_from_before_its_start(age_ms, cou
     assert node.instruments.stale_reads.value == count
 
 
-def test_a_read_without_readable_replicas_says_so():
+def test_read_without_readable_replicas_reports_the_reason():
     node = Scripted(n=5)
     request = node.submit([(GET, 1)])
     for _ in range(4):

@@ -1,4 +1,5 @@
-"""A node asks the replicas itself for many small records, and answers as their coordinator would."""
+"""Direct reads: a non-replica reads many small records from the replicas, and answers as a coordinator
+would."""
 
 from __future__ import annotations
 

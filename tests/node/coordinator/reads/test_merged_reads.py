@@ -1,4 +1,4 @@
-"""Answers of a coordinator that knows less than the other replicas."""
+"""Replies of a coordinator whose local replica is behind the others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.node.faults import put_behind, recent_stamp
 from tests.node.histories import answers_of
 
 
-def test_a_read_does_not_see_the_write_behind_it_when_the_node_has_a_new_actor() -> None:
+def test_read_does_not_see_a_later_write_of_its_batch_after_an_actor_change() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert (await cluster.set("n1", b"k", b"old", w=3)).ok
@@ -51,7 +51,7 @@ def test_a_read_before_an_increment_sees_the_known_sum_and_what_others_have_adde
     run(scenario())
 
 
-def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new_one() -> None:
+def test_node_that_missed_the_recreation_of_a_hash_reads_and_writes_the_new_one() -> None:
     """The clock of the node that has deleted the hash is ahead, so the first try of a write is too old."""
 
     async def scenario() -> None:
@@ -60,12 +60,12 @@ def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new
             for key in (b"written", b"read"):
                 await client.call(b"HSET", key, b"old", b"v")
             await cluster.wait_until(cluster.equal)
-            hear = cluster.deafen("n1")
+            resume_merges = cluster.deafen("n1")
             cluster.lives["n2"].clock.offset_ms = 300
             for key in (b"written", b"read"):
                 await other.call(b"DEL", key)
                 await other.call(b"HSET", key, b"new", b"v")
-            hear()
+            resume_merges()
             assert await client.call(b"HSET", b"written", b"late", b"v") == b":1\r\n"
             assert await other.call(b"HGET", b"written", b"late") == bulk(b"v")
             assert await client.call(b"HGET", b"read", b"old") == bulk(None)
@@ -73,8 +73,8 @@ def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new
     run(scenario())
 
 
-def test_a_counter_that_was_taken_for_nothing_keeps_its_sum() -> None:
-    """A node that has missed the counter is asked for a hash. The counter's own node adds to it meanwhile."""
+def test_counter_that_a_stale_node_took_for_absent_keeps_its_sum() -> None:
+    """A node that has missed the counter gets an HSET. Meanwhile the counter's own node increments it."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -89,7 +89,7 @@ def test_a_counter_that_was_taken_for_nothing_keeps_its_sum() -> None:
     run(scenario())
 
 
-def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
+def test_delete_is_not_repeated_because_of_a_later_write_in_its_batch() -> None:
     """The others differ by an old delete alone, so the DEL has nothing to remove."""
 
     async def scenario() -> None:
@@ -105,7 +105,7 @@ def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
 
 @pytest.mark.parametrize(("delete_has_seen_it", "reply"), [(True, b":0\r\n"), (False, b":1\r\n")])
 @pytest.mark.parametrize("word", [b"DEL", b"UNLINK"])
-def test_a_delete_counts_a_value_that_stands_beside_a_newer_tombstone(word, delete_has_seen_it, reply):
+def test_delete_counts_a_value_that_is_concurrent_with_a_newer_tombstone(word, delete_has_seen_it, reply):
     """Only the others have the tombstone. The reply 0 would say that the command has removed nothing."""
 
     async def scenario() -> None:
@@ -141,7 +141,8 @@ def merge_first(cluster: Cluster, name: str) -> None:
     ],
 )
 def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_already(pipeline, replies):
-    """Replicas of an earlier version merge first, and so may one that gets the writes from a relay."""
+    """Replicas of an earlier version merge before they compare, and so may one that gets the writes from a
+    relay."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -151,9 +152,12 @@ def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_alr
             put_behind(cluster, key, typed.increment(value, 0, 8, recent_stamp(cluster) + 1, 5 * 10**17))
             for name in ("n2", "n3"):
                 merge_first(cluster, name)
-            client, asked = cluster.connect("n1"), [words.encode().split() for words in pipeline.split(";")]
-            client.send(b"".join(command(name, key, *rest) for name, *rest in asked))
-            assert await client.wait(len(asked)) == replies
+            client, commands = (
+                cluster.connect("n1"),
+                [words.encode().split() for words in pipeline.split(";")],
+            )
+            client.send(b"".join(command(name, key, *rest) for name, *rest in commands))
+            assert await client.wait(len(commands)) == replies
 
     run(scenario())
 
@@ -170,7 +174,7 @@ async def with_a_missed_delete(cluster: Cluster) -> bytes:
     return key
 
 
-def test_a_collection_that_others_have_deleted_is_made_again_and_its_increments_count_once() -> None:
+def test_collection_that_others_deleted_is_recreated_and_its_increments_count_once() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             key, client = await with_a_missed_delete(cluster), cluster.connect("n1")
@@ -182,7 +186,7 @@ def test_a_collection_that_others_have_deleted_is_made_again_and_its_increments_
     run(scenario())
 
 
-def test_a_write_is_unknown_if_its_collection_cannot_be_made_again() -> None:
+def test_write_has_an_unknown_outcome_if_its_collection_cannot_be_recreated() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             key = await with_a_missed_delete(cluster)
@@ -203,48 +207,54 @@ FORMS = (
 REMOVALS = (b"DEL", b"HDEL", b"SREM", b"ZREM")
 
 
-def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[bytes]]]:
-    """For some keys: a pipeline, its replies, and the key's data afterwards."""
+def run_pipelines(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[bytes]]]:
+    """Return, for each of some keys, a random pipeline, and its replies followed by the key's final data."""
     rng = random.Random(seed)
 
-    def some(forms: str, key: bytes, most: int) -> list[list[bytes]]:
-        chosen = [one.encode().split() for one in rng.choices(forms.split(","), k=rng.randint(1, most))]
-        numbered = [[b"%d" % rng.randint(1, 9) if word == b"N" else word for word in one] for one in chosen]
+    def random_commands(forms: str, key: bytes, most: int) -> list[list[bytes]]:
+        chosen = [form.encode().split() for form in rng.choices(forms.split(","), k=rng.randint(1, most))]
+        numbered = [
+            [b"%d" % rng.randint(1, 9) if word == b"N" else word for word in words] for words in chosen
+        ]
         return [[name, key, *rest] for name, *rest in numbered]
 
     async def scenario() -> list[tuple[list[list[bytes]], list[bytes]]]:
-        async with Cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=seed % 2 == 1))
-            client, other = one.connect("n1"), one.connect("n2")
-            forms = {key: rng.choice(FORMS) for key in one.keys_of(["n1"], 25)}
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(
+                BUCKET, BucketProperties(lww=seed % 2 == 1)
+            )
+            client, other = cluster.connect("n1"), cluster.connect("n2")
+            forms = {key: rng.choice(FORMS) for key in cluster.keys_of(["n1"], 25)}
 
             async def play(most: int) -> None:
-                for words in [words for key in forms for words in some(forms[key], key, most)]:
+                for words in [words for key in forms for words in random_commands(forms[key], key, most)]:
                     await other.call(*words)
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
 
             await play(4)
-            roll_back = one.snapshot("n1")
+            roll_back = cluster.snapshot("n1")
             await play(3)
             if is_behind:
                 roll_back()
             found = []
             for key in forms:
-                asked = some(forms[key], key, 6)
-                replies = await answers_of(client, "pipeline" if is_behind else "alone", asked)
+                pipeline = random_commands(forms[key], key, 6)
+                replies = await answers_of(client, "pipeline" if is_behind else "alone", pipeline)
                 # A removal counts a value that any of R replicas has.
-                replies = [one for words, one in zip(asked, replies, strict=True) if words[0] not in REMOVALS]
+                replies = [
+                    reply for words, reply in zip(pipeline, replies, strict=True) if words[0] not in REMOVALS
+                ]
                 for name, *rest in ([b"GET"], [b"HMGET", b"f", b"g"], [b"SCARD"], [b"ZSCORE", b"f"]):
                     replies.append(await other.call(name, key, *rest))
-                found.append((asked, replies))
+                found.append((pipeline, replies))
             return found
 
     return run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_pipelines_on_one_key_are_answered_as_by_a_node_that_knows_all(seed: int) -> None:
-    assert told(seed, is_behind=True) == told(seed, is_behind=False)
+def test_stale_node_answers_pipelines_on_one_key_like_an_up_to_date_node(seed: int) -> None:
+    assert run_pipelines(seed, is_behind=True) == run_pipelines(seed, is_behind=False)
 
 
 def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
@@ -270,9 +280,9 @@ def test_a_command_fails_if_only_the_read_of_its_collections_key_misses_the_quor
             client, other = cluster.connect("n1"), cluster.connect("n2")
             await client.call(b"HSET", key, b"n", b"1")
             await cluster.wait_until(cluster.equal)
-            hear = cluster.deafen("n1")
+            resume_merges = cluster.deafen("n1")
             await other.call(b"HSET", key, b"n", b"5")
-            hear()
+            resume_merges()
             await cluster.kill("n3")
             cluster.engines["n2"].spoil(cluster.digest(key))
             reply = await client.call(name, key, *rest)

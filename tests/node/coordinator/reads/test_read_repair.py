@@ -1,4 +1,4 @@
-"""Replicas that a read brings up to date."""
+"""Read repair: which replicas a read updates, and which it leaves alone."""
 
 from __future__ import annotations
 
@@ -26,10 +26,11 @@ from tests.node.faults import put_behind, recent_stamp
 SET = versions.event(b"", (), 7, 1 << 20, 0, 0, -1, b"", b"value")
 
 
-def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_place() -> None:
-    """Found by the simulator (flapping/1, H1): one node was asked as a primary of one key and as a stand-in
-    for another, and the list of what it had been asked was kept by node alone. So a read left a copy with a
-    node that is no primary, or did not repair one that is.
+def test_node_is_not_repaired_for_keys_that_it_was_asked_for_as_a_fallback() -> None:
+    """Found by the simulator (flapping/1, H1).
+
+    One node was asked as a primary of one key and as a fallback for another, and the requests were tracked by
+    node alone. So a read left a copy on a node that is no primary, or did not repair one that is.
     """
     layout = layout_of(nodes_of(4))
     view, other = View(1, layout, NodeId("reader"), layout.names), layout.names[1]
@@ -51,8 +52,9 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
     assert counted["missing"].value == 1
 
 
-def test_what_one_replica_has_taken_out_as_expired_does_not_come_back_by_a_read() -> None:
-    """Each read gave it to all others again, so a key that is asked for all the time never went."""
+def test_read_does_not_restore_an_expired_value_that_one_replica_has_removed() -> None:
+    """Regression: each read copied it back to the other replicas, so a frequently read key never went
+    away."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -73,8 +75,8 @@ def test_what_one_replica_has_taken_out_as_expired_does_not_come_back_by_a_read(
     run(scenario())
 
 
-def test_what_nodes_write_at_the_same_time_needs_no_repair() -> None:
-    """Each finds that the others lack its last increments, which are on their way to them."""
+def test_concurrent_writes_at_several_nodes_need_no_repair() -> None:
+    """Each node finds that the others lack its last increments, which are still in flight."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -95,8 +97,9 @@ def test_what_nodes_write_at_the_same_time_needs_no_repair() -> None:
     run(scenario())
 
 
-def test_a_key_that_is_a_collection_already_is_repaired_beside_its_elements() -> None:
-    """HSET writes the key only where there is no hash yet: else every HSET would find the same again."""
+def test_key_of_an_existing_collection_is_repaired_along_with_its_elements() -> None:
+    """HSET writes the key only if there is no hash yet. Without a repair, every HSET would find the
+    difference."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -144,7 +147,7 @@ def test_a_read_is_stale_only_if_it_has_missed_a_write_of_an_earlier_millisecond
     run(scenario())
 
 
-def test_a_read_behind_the_first_write_of_a_batch_repairs_nothing() -> None:
+def test_read_after_the_first_write_of_a_batch_repairs_nothing() -> None:
     """The others differ by a write that is on its way to this node."""
 
     async def scenario() -> None:
