@@ -1,4 +1,4 @@
-"""Limits of users and buckets over whole clusters, in virtual time."""
+"""Cluster-wide quotas of users and buckets, in virtual time."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ LIMIT = 300
 
 
 @given(st.integers(1, 10**9), st.lists(st.integers(0, 10**9), min_size=1, max_size=20))
-def test_shares_make_up_the_limit_and_no_more(limit: int, wanted: list[int]) -> None:
-    """Whatever is wanted where: what nodes allow is what is wanted, up to the limit, and fair."""
+def test_fair_shares_add_up_to_at_most_the_limit(limit: int, wanted: list[int]) -> None:
+    """For any demand per node, the nodes together allow the total demand up to the limit, and each gets a
+    fair share."""
     shares = [fair_share(limit, wanted[:number] + wanted[number + 1 :]) for number in range(len(wanted))]
     allowed = sum(min(share, want) for share, want in zip(shares, wanted, strict=True))
     assert allowed == pytest.approx(min(limit, sum(wanted)))
@@ -38,15 +39,16 @@ def test_a_node_alone_has_the_whole_limit() -> None:
 
 
 def quotas_of(cluster: Cluster) -> list[Quotas]:
-    """Those of all nodes."""
+    """The quotas of each node."""
     cluster.connect("n1")
     found = [life.quotas for life in cluster.lives.values()]
     assert None not in found
     return found  # type: ignore[return-value]
 
 
-async def ask(quotas: Quotas, rate: int, seconds: int) -> list[int]:
-    """How many of ``rate`` requests a second pass, in each second. Whoever is refused asks again at once."""
+async def offer_load(quotas: Quotas, rate: int, seconds: int) -> list[int]:
+    """Offer ``rate`` requests per second, and return how many are admitted in each second. There is no
+    backoff."""
     passed = []
     for _ in range(seconds):
         count = 0
@@ -65,39 +67,39 @@ async def ask(quotas: Quotas, rate: int, seconds: int) -> list[int]:
 @pytest.mark.parametrize(
     ("rates", "settled"), [((1000, 0, 0), 300), ((1000, 1000, 1000), 100), ((1000, 100, 0), 200)]
 )
-def test_a_tenant_has_its_rate_once_wherever_it_asks(rates: Sequence[int], settled: int) -> None:
+def test_a_tenant_gets_its_rate_limit_in_total_across_all_nodes(rates: Sequence[int], settled: int) -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
             quotas = quotas_of(cluster)
             await cluster.pass_s(3)
             passed = await asyncio.gather(
-                *(ask(each, rate, 8) for each, rate in zip(quotas, rates, strict=True))
+                *(offer_load(node_quotas, rate, 8) for node_quotas, rate in zip(quotas, rates, strict=True))
             )
-            # The first two seconds are those in which the nodes have not heard of each other's clients.
+            # During the first two seconds, the nodes do not know each other's load yet.
             assert all(sum(second) <= 2 * LIMIT * len(rates) for second in zip(*passed, strict=True))
-            rates_then = [sum(each[2:]) / len(each[2:]) for each in passed]
-            assert sum(rates_then) == pytest.approx(LIMIT, rel=0.05)
-            assert rates_then[0] == pytest.approx(settled, rel=0.05)
+            settled_rates = [sum(counts[2:]) / len(counts[2:]) for counts in passed]
+            assert sum(settled_rates) == pytest.approx(LIMIT, rel=0.05)
+            assert settled_rates[0] == pytest.approx(settled, rel=0.05)
 
     run(scenario())
 
 
-def test_others_take_over_what_a_dead_node_had() -> None:
+def test_the_share_of_a_dead_node_is_redistributed() -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
             quotas = quotas_of(cluster)
             await cluster.pass_s(2)
-            await asyncio.gather(*(ask(each, 1000, 4) for each in quotas))
+            await asyncio.gather(*(offer_load(node_quotas, 1000, 4) for node_quotas in quotas))
             cluster.crash("n3")
-            passed = await asyncio.gather(*(ask(each, 1000, 9) for each in quotas[:2]))
+            passed = await asyncio.gather(*(offer_load(node_quotas, 1000, 9) for node_quotas in quotas[:2]))
             assert [second[-1] for second in passed] == pytest.approx([150, 150], rel=0.05)
 
     run(scenario())
 
 
-def test_a_command_with_many_keys_counts_against_those_behind_it() -> None:
+def test_a_command_with_many_keys_delays_later_requests() -> None:
     async def scenario() -> None:
         async with Cluster(1, has_limits=True) as cluster:
             cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=100))
@@ -112,14 +114,14 @@ def test_a_command_with_many_keys_counts_against_those_behind_it() -> None:
             assert not allowance.room()
             await cluster.pass_s(0.2)
             assert allowance.room()
-            # A moment has passed between the look and the refusal.
+            # Capacity may return between the check and the refusal.
             assert allowance.refuse(1).retry_after_ms == 1
 
     run(scenario())
 
 
 async def fill(cluster: Cluster, bucket: bytes, keys: Sequence[int], length: int = 10_000) -> None:
-    """Write values behind the limits, as they are checked where clients come in."""
+    """Write values past the quotas, which are checked only where clients connect."""
     operations = [(SET, b"%d" % key, bytes(length)) for key in keys]
     assert all(reply.ok for reply in await cluster.answer(cluster.submit("n1", operations, bucket=bucket)))
 
@@ -130,19 +132,19 @@ def is_full(quotas: Quotas, user: str = "", bucket: bytes = BUCKET) -> bool:
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
-def test_bytes_of_a_bucket_count_once_whatever_its_copies(nodes: int) -> None:
+def test_bytes_of_a_bucket_count_once_for_all_replicas(nodes: int) -> None:
     async def scenario() -> None:
         async with Cluster(nodes, has_limits=True, engine="log") as cluster:
             cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(bytes_max=1_000_000))
             quotas = quotas_of(cluster)
             await fill(cluster, BUCKET, range(90))
             await cluster.pass_s(3)
-            assert [is_full(each) for each in quotas] == [False] * nodes
-            for each in quotas:
-                assert each.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(910_000, rel=0.02)
+            assert [is_full(node_quotas) for node_quotas in quotas] == [False] * nodes
+            for node_quotas in quotas:
+                assert node_quotas.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(910_000, rel=0.02)
             await fill(cluster, BUCKET, range(90, 110))
             await cluster.pass_s(3)
-            assert [is_full(each) for each in quotas] == [True] * nodes
+            assert [is_full(node_quotas) for node_quotas in quotas] == [True] * nodes
             client = cluster.connect(f"n{nodes}")
             await client.call(b"SADIK.USE", BUCKET)
             assert (await client.call(b"SET", b"one", b"more")).startswith(b"-QUOTA bucket 'shop' holds 11")
@@ -181,13 +183,13 @@ def test_a_restart_while_a_site_is_down_does_not_change_the_usage(copies: str) -
             await cluster.restart("n1")
             quotas = quotas_of(cluster)
             await cluster.pass_s(12)
-            for each in quotas:
-                assert each.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
+            for node_quotas in quotas:
+                assert node_quotas.usage(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
 
     run(scenario())
 
 
-def test_a_user_holds_what_is_in_the_buckets_that_the_user_may_write() -> None:
+def test_a_users_usage_is_that_of_the_buckets_it_may_write() -> None:
     async def scenario() -> None:
         async with Cluster(3, has_limits=True) as cluster:
             quotas = quotas_of(cluster)
@@ -196,15 +198,15 @@ def test_a_user_holds_what_is_in_the_buckets_that_the_user_may_write() -> None:
             await fill(cluster, b"ann-1", range(5))
             await fill(cluster, b"other", range(50))
             await cluster.pass_s(3)
-            assert not any(is_full(each, "ann", b"ann-1") for each in quotas)
-            # One that comes later counts as well.
+            assert not any(is_full(node_quotas, "ann", b"ann-1") for node_quotas in quotas)
+            # A bucket that is created later counts too.
             await fill(cluster, b"ann-2", range(6))
             await cluster.pass_s(3)
-            assert all(is_full(each, "ann", b"ann-1") for each in quotas)
-            assert not any(is_full(each, "ben", b"ann-1") for each in quotas)
+            assert all(is_full(node_quotas, "ann", b"ann-1") for node_quotas in quotas)
+            assert not any(is_full(node_quotas, "ben", b"ann-1") for node_quotas in quotas)
             cluster.node("n1").users.put(Account("ann", 2, write=(b"ann-1",), bytes_max=100_000))
             await cluster.pass_s(3)
-            assert not any(is_full(each, "ann", b"ann-1") for each in quotas)
+            assert not any(is_full(node_quotas, "ann", b"ann-1") for node_quotas in quotas)
 
     run(scenario())
 
@@ -224,8 +226,8 @@ def test_limits_out_of_range_are_refused(limit: int) -> None:
     run(scenario())
 
 
-def test_documents_without_limits_are_those_of_earlier_versions() -> None:
-    """They know no such fields, and nodes compare sums of what they have."""
+def test_metadata_without_limits_is_encoded_as_in_earlier_versions() -> None:
+    """Earlier versions lack these fields, and nodes compare digests of their metadata."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:

@@ -1,4 +1,4 @@
-"""The table of users: what is kept, what is refused, and that all nodes come to the same."""
+"""The user table: what it stores, what it refuses, and that all nodes converge."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from sadik.features.access.users import Account, UserRegistry
 from sadik.storage.memory_engine import MemoryEngine
 
 
-def test_table_of_users_merges_alike_in_any_order() -> None:
-    """The version with the greater stamp wins, whole; a removed user stays removed."""
+def test_user_table_converges_in_any_merge_order() -> None:
+    """The version with the greater timestamp wins as a whole, and a removed user stays removed."""
     versions = [
         Account("ann", 3, b"x", read=(b"a",)),
         Account("ann", 5, removed=True),
@@ -35,7 +35,7 @@ def test_table_of_users_merges_alike_in_any_order() -> None:
         assert not table.merge(sources[1].export())
         assert table.account("ann") is None
         assert table.of_token(b"t") is None
-        assert [one.name for one in table.accounts()] == ["bob"]
+        assert [account.name for account in table.accounts()] == ["bob"]
         exports.append((table.export(), table.summary.digest()))
         assert UserRegistry(engine).export() == table.export()
         with pytest.raises(ProtocolError):
@@ -62,7 +62,7 @@ def test_table_of_users_merges_alike_in_any_order() -> None:
         ),
     ],
 )
-def test_bad_account_is_refused_and_nothing_is_kept(account: Account, reason: str) -> None:
+def test_invalid_account_is_refused_and_nothing_is_stored(account: Account, reason: str) -> None:
     engine = MemoryEngine()
     table = UserRegistry(engine)
     with pytest.raises((InvalidRequest, LimitReached), match=reason):
@@ -72,7 +72,7 @@ def test_bad_account_is_refused_and_nothing_is_kept(account: Account, reason: st
 
 
 def test_change_wins_although_the_clock_went_back() -> None:
-    """Whoever changes a password now must not lose to the old one."""
+    """A new password must not lose to the old one."""
     table = UserRegistry(MemoryEngine())
     table.put(Account("ann", 100, b"old", token=b"t", read=(b"a",)))
     table.put(Account("ann", 50, b"new", write=(b"b",)))
@@ -85,8 +85,9 @@ def test_change_wins_although_the_clock_went_back() -> None:
     assert (user.level(b"a"), user.level(b"b")) == (Level.NONE, Level.WRITE)
 
 
-def test_full_table_takes_changes_and_no_new_users(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Removed ones count, as nodes that were away must hear of them; what others have taken is merged."""
+def test_full_table_accepts_changes_but_no_new_users(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Removed users count, as absent nodes must learn of them. Users that other nodes accepted are still
+    merged."""
     monkeypatch.setattr(users, "USERS_MAX", 2)
     table, other = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine())
     table.put(Account("ann", 1))
@@ -97,7 +98,7 @@ def test_full_table_takes_changes_and_no_new_users(monkeypatch: pytest.MonkeyPat
     other.put(Account("eve", 1))
     other.put(Account("joe", 1))
     assert table.merge(other.export())
-    assert [one.name for one in table.accounts()] == ["ann", "eve", "joe"]
+    assert [account.name for account in table.accounts()] == ["ann", "eve", "joe"]
     fifth = UserRegistry(MemoryEngine())
     fifth.put(Account("zoe", 1))
     with pytest.raises(ProtocolError, match="more than 4 users"):
@@ -112,18 +113,18 @@ def test_list_with_one_bad_account_changes_nothing() -> None:
     assert table.accounts() == []
 
 
-def test_watchers_hear_of_every_change_wherever_it_was_made() -> None:
-    """Open connections of the user hold their rights until then."""
-    here, there, heard = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine()), []
-    here.on_change.subscribe(heard.append)
-    there.put(Account("bob", 1))
-    here.put(Account("ann", 1))
-    here.merge(there.export())
-    here.merge(there.export())
-    assert heard == ["ann", "bob"]
+def test_subscribers_are_notified_of_local_and_merged_changes() -> None:
+    """The user's open connections keep their permissions until this notification."""
+    local, remote, notified = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine()), []
+    local.on_change.subscribe(notified.append)
+    remote.put(Account("bob", 1))
+    local.put(Account("ann", 1))
+    local.merge(remote.export())
+    local.merge(remote.export())
+    assert notified == ["ann", "bob"]
 
 
-def test_account_at_the_limits_is_kept() -> None:
+def test_account_at_the_limits_is_accepted() -> None:
     table = UserRegistry(MemoryEngine())
     account = Account("a" * 64, 0, bytes(256), bytes(256), read=(b"b" * 255,) * 256)
     table.put(account)
@@ -170,14 +171,14 @@ def test_a_stale_node_does_not_bring_back_revoked_permissions_or_old_credentials
     assert stale.of_token(b"t") is None
 
 
-@pytest.mark.parametrize("again", [None, Account("ann", 15, b"other")])
-def test_changes_of_a_removed_user_reach_neither_it_nor_its_successor(again: Account | None) -> None:
+@pytest.mark.parametrize("successor", [None, Account("ann", 15, b"other")])
+def test_stale_changes_affect_neither_a_removed_user_nor_its_successor(successor: Account | None) -> None:
     first, stale = two_tables_with(Account("ann", 1, b"old"))
     first.put(Account("ann", 10, removed=True))
-    if again:
-        first.put(again)
+    if successor:
+        first.put(successor)
     change(stale, 20, admin=(b"*",))
-    assert exchange(first, stale) == (again and msgspec.structs.replace(again, stamp=0))
+    assert exchange(first, stale) == (successor and msgspec.structs.replace(successor, stamp=0))
 
 
 def test_the_field_timestamps_of_a_user_survive_a_restart() -> None:

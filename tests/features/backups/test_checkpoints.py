@@ -1,4 +1,4 @@
-"""Files of a node as of one moment: held while they are copied, and let go in time."""
+"""Checkpoints: a point-in-time set of a node's files, pinned while they are copied and then released."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.api.resp_node import DIRECTORY, World
 from tests.backup.stories import run_with_backups
 
 
-def test_what_is_copied_opens_as_a_log_with_all_that_was_acknowledged() -> None:
+def test_copied_checkpoint_opens_as_a_log_with_all_acknowledged_writes() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         large = b"x" * (2 * PIECE_BYTES)
         await world.server.run(b"0", [[b"SET", b"a", b"1"], [b"SET", b"large", large]])
@@ -28,12 +28,12 @@ def test_what_is_copied_opens_as_a_log_with_all_that_was_acknowledged() -> None:
             if name.startswith("log/"):
                 file = copy.open(f"/copy/{name.removeprefix('log/')}", create=True)
                 file.write_at(base64.b64decode(data), 0)
-        for one in held["files"]:
-            file, offset = copy.open(f"/copy/{one['name'].removeprefix('log/')}", create=True), 0
-            while piece := await backups.checkpoints.read(held["checkpoint"], one["name"], offset):
+        for info in held["files"]:
+            file, offset = copy.open(f"/copy/{info['name'].removeprefix('log/')}", create=True), 0
+            while piece := await backups.checkpoints.read(held["checkpoint"], info["name"], offset):
                 file.write_at(piece, offset)
                 offset += len(piece)
-            assert offset == one["bytes"]
+            assert offset == info["bytes"]
         engine = LogEngine.open("/copy", files=copy)
         found = {entry.name[4:]: entry.value for entry in engine.scan(b"", b"\xff" * 16, 9)}
         assert set(found) == {b"a", b"large"}
@@ -43,7 +43,7 @@ def test_what_is_copied_opens_as_a_log_with_all_that_was_acknowledged() -> None:
     run_with_backups(test)
 
 
-def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypatch) -> None:
+def test_files_are_released_on_request_on_lease_expiry_and_when_the_disk_fills(monkeypatch) -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         await world.server.run(b"0", [[b"SET", b"a", b"1"]])
         service, engine = backups.checkpoints, world.node.engine
@@ -71,7 +71,7 @@ def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypa
     run_with_backups(test)
 
 
-def test_a_node_without_such_files_says_so() -> None:
+def test_unknown_part_or_file_and_memory_engine_are_refused() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         service = backups.checkpoints
         with pytest.raises(InvalidRequest, match="available: log, hints"):
@@ -86,7 +86,7 @@ def test_a_node_without_such_files_says_so() -> None:
     run_with_backups(test)
 
 
-def test_a_disk_that_fails_is_no_backup() -> None:
+def test_a_failed_fsync_fails_the_backup() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         await world.server.run(b"0", [[b"SET", b"a", b"1"]])
         files.inject(Fault("sync"))

@@ -23,14 +23,14 @@ from sadik.testing.suites.engine_calls import digest, walk
 from tests.api.resp_node import World, running
 
 
-def run(place: Path, test: Callable[[World, Checkpoints, SqliteEngine], Awaitable[None]]) -> None:
+def run(directory: Path, test: Callable[[World, Checkpoints, SqliteEngine], Awaitable[None]]) -> None:
     async def main() -> None:
-        (place / "CHECKPOINTS/of-a-dead-process").mkdir(parents=True)
+        (directory / "CHECKPOINTS/of-a-dead-process").mkdir(parents=True)
         async with running() as world:
-            with closing(SqliteEngine.open_for(EngineSetup("sqlite", f"{place}/sqlite"))) as engine:
+            with closing(SqliteEngine.open_for(EngineSetup("sqlite", f"{directory}/sqlite"))) as engine:
                 engine.put_many([(digest(number), b"n", b"old") for number in range(1000)], 1)
                 service = Checkpoints(
-                    str(place),
+                    str(directory),
                     {"log": NodeLog(engine, world.node.sync)},
                     identity=world.node.identity,
                     files=SystemFiles(),
@@ -43,13 +43,13 @@ def run(place: Path, test: Callable[[World, Checkpoints, SqliteEngine], Awaitabl
                 assert engine.change_watchers == []
                 for _ in range(20):
                     await asyncio.sleep(0)
-                assert os.listdir(place / "CHECKPOINTS") == []
+                assert os.listdir(directory / "CHECKPOINTS") == []
                 service.stop()
 
     asyncio.run(main())
 
 
-def test_copy_is_a_log_of_the_moment_of_its_begin(tmp_path: Path) -> None:
+def test_copy_is_a_log_with_the_state_at_the_start_of_the_checkpoint(tmp_path: Path) -> None:
     async def test(world: World, service: Checkpoints, engine: SqliteEngine) -> None:
         before = walk(engine)
         held = await service.begin("log")
@@ -72,7 +72,7 @@ def test_copy_is_a_log_of_the_moment_of_its_begin(tmp_path: Path) -> None:
     run(tmp_path / "data", test)
 
 
-def test_copy_that_nobody_asks_for_ends(tmp_path: Path) -> None:
+def test_abandoned_copy_ends_when_its_lease_expires(tmp_path: Path) -> None:
     async def test(world: World, service: Checkpoints, engine: SqliteEngine) -> None:
         name = (await service.begin("log"))["checkpoint"]
         world.clock.now_ms += int(LEASE_S * 1000) + 1
@@ -83,7 +83,7 @@ def test_copy_that_nobody_asks_for_ends(tmp_path: Path) -> None:
     run(tmp_path, test)
 
 
-def test_damaged_record_ends_the_copy_by_name(tmp_path: Path) -> None:
+def test_damaged_record_fails_the_copy_and_is_named(tmp_path: Path) -> None:
     async def test(world: World, service: Checkpoints, engine: SqliteEngine) -> None:
         engine.write({b"r" + digest(0): b"rotten"})
         name = (await service.begin("log"))["checkpoint"]
@@ -93,7 +93,7 @@ def test_damaged_record_ends_the_copy_by_name(tmp_path: Path) -> None:
     run(tmp_path, test)
 
 
-def test_unexpected_error_of_an_engine_ends_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_engine_error_fails_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def step(self: object) -> int:
         raise RuntimeError("a bug in a plug-in")
 

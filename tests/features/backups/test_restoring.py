@@ -1,4 +1,4 @@
-"""Version sets that come back from a backup are merged with what is there."""
+"""Version sets restored from a backup are merged with the existing data."""
 
 from __future__ import annotations
 
@@ -18,17 +18,19 @@ def packet(*keys: tuple[bytes, int]) -> bytes:
     """Version sets of some keys, written at a time in milliseconds."""
     names = [(digest.address_name(b"0", key), at_ms) for key, at_ms in keys]
     sets = [versions.event(b"", None, 7, timestamp_at(at_ms), payload=b"restored") for _, at_ms in names]
-    return encode_items([(b"x" * 16, name, one) for (name, _), one in zip(names, sets, strict=True)], 3)
+    return encode_items(
+        [(b"x" * 16, name, encoded) for (name, _), encoded in zip(names, sets, strict=True)], 3
+    )
 
 
-def test_restored_values_merge_with_what_is_there() -> None:
+def test_restored_values_merge_with_existing_values() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         now_ms = world.clock.wall_ms()
         await world.server.run(b"0", [[b"SET", b"newer", b"here"], [b"SET", b"older", b"here"]])
         sent = packet((b"newer", now_ms - 10_000), (b"older", now_ms + 100), (b"absent", now_ms - 10_000))
         for _ in range(2):
-            done = await backups.restoring.merge(sent)
-            assert done == {"keys": 3, "live": 2, "newer": 1, "hidden": 0, "refused": 0, "reasons": []}
+            result = await backups.restoring.merge(sent)
+            assert result == {"keys": 3, "live": 2, "newer": 1, "hidden": 0, "refused": 0, "reasons": []}
         values = await world.server.run(b"0", [[b"MGET", b"newer", b"older", b"absent"]])
         assert values == [[b"here", b"restored", b"restored"]]
         await world.server.run(b"0", [[b"FLUSHDB"]])
@@ -37,12 +39,12 @@ def test_restored_values_merge_with_what_is_there() -> None:
     run_with_backups(test)
 
 
-def test_what_a_node_does_not_take_is_named() -> None:
+def test_refused_records_are_reported_with_their_reason() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
-        done = await backups.restoring.merge(packet((b"k\xff", world.clock.wall_ms() + 3_600_000)))
-        assert done["refused"] == 1
-        assert done["reasons"][0].startswith("key 'k\\xff' of bucket '0': node ")
-        assert "is ahead of that node" in done["reasons"][0]
+        result = await backups.restoring.merge(packet((b"k\xff", world.clock.wall_ms() + 3_600_000)))
+        assert result["refused"] == 1
+        assert result["reasons"][0].startswith("key 'k\\xff' of bucket '0': node ")
+        assert "is ahead of that node" in result["reasons"][0]
         with pytest.raises(InvalidRequest, match="invalid batch"):
             await backups.restoring.merge(b"nonsense")
 
@@ -52,20 +54,20 @@ def test_what_a_node_does_not_take_is_named() -> None:
 @pytest.mark.parametrize(("key", "quoted"), [(b"it's", '"it\'s"'), (b"a b'", '"a b\'"')])
 def test_a_refused_key_with_a_quote_is_named_exactly(key: bytes, quoted: str) -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
-        done = await backups.restoring.merge(packet((key, world.clock.wall_ms() + 3_600_000)))
-        assert done["reasons"][0].startswith(f"key {quoted} of bucket '0': ")
+        result = await backups.restoring.merge(packet((key, world.clock.wall_ms() + 3_600_000)))
+        assert result["reasons"][0].startswith(f"key {quoted} of bucket '0': ")
 
     run_with_backups(test)
 
 
-def test_an_invalid_version_set_of_the_cluster_s_own_backup_is_refused_alone() -> None:
+def test_an_invalid_version_set_in_the_clusters_own_backup_fails_only_itself() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         now_ms = world.clock.wall_ms()
         valid = versions.event(b"", None, 7, timestamp_at(now_ms), payload=b"restored")
         sets = {b"invalid": b"nonsense", b"valid": valid}
         sent = encode_items([(b"x" * 16, digest.address_name(b"0", key), sets[key]) for key in sets], 3)
-        done = await backups.restoring.merge(sent, backups.restoring._cluster_id, now_ms)
+        result = await backups.restoring.merge(sent, backups.restoring._cluster_id, now_ms)
         # A single node purges tombstones at once, so each valid record of its own backup is outdated.
-        assert (done["outdated"], done["refused"]) == (1, 1)
+        assert (result["outdated"], result["refused"]) == (1, 1)
 
     run_with_backups(test)

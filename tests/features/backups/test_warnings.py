@@ -1,4 +1,4 @@
-"""A restore says first where deleted keys may come back."""
+"""A restore warns beforehand if deleted keys may reappear."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
 
 
 class Node:
-    """Answers the question for warnings, or refuses it as an earlier version does."""
+    """A fake node that answers the request for warnings, or refuses it as an earlier version does."""
 
     def __init__(self, *warnings, is_earlier=False):
         self._warnings, self._is_earlier = warnings, is_earlier
@@ -54,6 +54,6 @@ def test_the_command_gathers_the_warnings_of_the_backup_and_of_all_nodes():
     buckets.set_properties(b"locks", BucketProperties(consistent=True), 1)
     assert RestoreRun([Node()], origin).warnings(buckets) == []
     run = RestoreRun([Node("lost"), Node("lost"), Node(is_earlier=True)], origin)
-    lost, earlier, exact = run.warnings(buckets)
-    assert (exact.startswith("bucket locks is strongly consistent"), lost) == (True, "lost")
+    lost, earlier, strong = run.warnings(buckets)
+    assert (strong.startswith("bucket locks is strongly consistent"), lost) == (True, "lost")
     assert "older version" in earlier

@@ -4,5 +4,5 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def moves_end_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_rebalancing_grace(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sadik.node.rebalancing.service._LATE_S", 0.2)

@@ -34,14 +34,16 @@ class Cache:
         self._numbers = count()
 
     def size(self) -> float:
-        """The bytes of the bucket as a part of the limit, while all nodes run."""
+        """The bucket's size as a fraction of the limit, assuming that all nodes run."""
         nodes = [life.node for life in self.one.lives.values()]
         spaces = [(node, node.buckets.get(BUCKET).space | bit) for node in nodes for bit in (0, ELEMENTS)]
         return sum(node.engine.count_bytes(space) for node, space in spaces) / min(len(nodes), 3) / LIMIT
 
     def tombstones(self) -> int:
         return sum(
-            versions.is_dead(it) for name in self.one.lives for it in self.one.local_replica(name).values()
+            versions.is_dead(encoded)
+            for name in self.one.lives
+            for encoded in self.one.local_replica(name).values()
         )
 
     def was_emptied(self) -> bool:
@@ -53,17 +55,17 @@ class Cache:
         return await client.wait(len(texts))
 
     def writes(self, size: int = 900) -> list[str]:
-        """New keys for a twentieth of the limit."""
+        """SET commands for new keys, worth a twentieth of the limit."""
         return [f"SET fill{next(self._numbers)} {'v' * size}" for _ in range(LIMIT // 20 // (size + 100))]
 
     async def fill(self, times: float, *reads: str, name: str = "n1", size: int = 900) -> float:
-        """Write so many times the limit; returns the greatest size meanwhile."""
-        greatest = 0.0
+        """Write ``times`` the limit, and return the peak size during that."""
+        peak = 0.0
         for _ in range(round(20 * times)):
             writes = self.writes(size)
             assert (await self.send(name, *writes, *reads))[: len(writes)] == [OK] * len(writes)
-            greatest = max(greatest, self.size())
-        return greatest
+            peak = max(peak, self.size())
+        return peak
 
     async def read_everywhere(self, text: str) -> set[bytes]:
         return {(await self.send(name, text))[0] for name in self.one.lives}

@@ -11,7 +11,7 @@ POLICIES = ["allkeys-lru", "volatile-lru"]
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_the_hand_takes_what_is_wanted_from_the_oldest_quarter(policy):
+def test_the_hand_picks_the_wanted_bytes_from_the_oldest_quarter(policy):
     cache = LocalCache(policy)
     assert cache.victims() == []
     cache.put(*range(9), ttl_ms=99)
@@ -63,7 +63,7 @@ def test_a_volatile_policy_skips_permanent_and_nominated_keys():
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_tombstones_go_first_if_they_can_be_purged(policy):
+def test_tombstones_are_evicted_first_if_they_can_be_purged(policy):
     cache = LocalCache(policy)
     cache.put(*"abcd", ttl_ms=99)
     cache.put(*"xy", value=None)
@@ -84,7 +84,7 @@ def test_flushed_records_need_no_tombstone(policy):
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("has_tombstone", [True, False])
-def test_only_allkeys_takes_elements_without_a_live_key(policy, has_tombstone):
+def test_only_allkeys_evicts_elements_without_a_live_key(policy, has_tombstone):
     cache = LocalCache(policy)
     cache.hset("h", range(3))
     cache.put("h", value=None)
@@ -94,7 +94,7 @@ def test_only_allkeys_takes_elements_without_a_live_key(policy, has_tombstone):
 
 
 @pytest.mark.parametrize(("fields", "keys"), [(7, 2), (8, 1)])
-def test_a_collection_that_is_too_large_to_weigh_ends_the_choice(monkeypatch, fields, keys):
+def test_a_collection_that_is_too_large_to_measure_ends_the_choice(monkeypatch, fields, keys):
     monkeypatch.setattr("sadik.features.caches.clock_hand._MEASURED_ELEMENTS_MAX", 8)
     cache = LocalCache()
     cache.hset("h", range(fields))
@@ -105,7 +105,7 @@ def test_a_collection_that_is_too_large_to_weigh_ends_the_choice(monkeypatch, fi
 
 
 @pytest.mark.parametrize("together", [True, False])
-def test_the_hand_jumps_only_if_another_has_taken_a_key_of_its_page(together):
+def test_the_hand_jumps_only_if_another_hand_has_evicted_a_key_of_its_page(together):
     hand = LocalCache(together=together).hand
     hand._page_start, hand._page_end = first, last = b"a" * 16, b"aa" + b"b" * 14
     hand.jump_if_overlapping([first, b"c" * 16])

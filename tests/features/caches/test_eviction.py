@@ -22,7 +22,9 @@ from tests.node.cluster import BUCKET, SET, Cluster, run
     ("nodes", "size", "options"),
     [(1, 900, {}), (3, 1, {}), (3, 900, {"engine": "memory"}), (5, 900, {}), (5, 900, {"together": True})],
 )
-def test_a_cache_keeps_its_limit_and_no_tombstone(nodes: int, size: int, options: dict[str, Any]) -> None:
+def test_a_cache_stays_near_its_limit_and_keeps_no_tombstones(
+    nodes: int, size: int, options: dict[str, Any]
+) -> None:
     async def scenario() -> None:
         async with cache_on(nodes, **options) as cache:
             assert await cache.fill(10 if nodes == 1 else 2.5, size=size) < 1.2
@@ -33,7 +35,7 @@ def test_a_cache_keeps_its_limit_and_no_tombstone(nodes: int, size: int, options
     run(scenario())
 
 
-def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() -> None:
+def test_keys_of_all_types_stay_while_read_and_are_then_evicted_whole() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.send(
@@ -57,21 +59,21 @@ def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes,
 
     async def scenario():
         async with cache_on(nodes) as cache:
-            one = cache.one
+            cluster = cache.one
             await cache.send("n1", *(f"SET {key} v" for key in keys), "HSET h f v", "SET replaced old")
-            await one.pass_s(0.1)
-            backup = [disk_of(one, name) for name in one.names]
-            origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
+            await cluster.pass_s(0.1)
+            backup = [disk_of(cluster, name) for name in cluster.names]
+            origin = cluster.node("n1").identity.cluster_id, cluster.lives["n1"].clock.wall_ms()
             await cache.send("n1", *(f"DEL {key}" for key in keys), "DEL h", "SET replaced new")
             await cache.fill(3)
-            await one.pass_s(3)
-            assert not any(one.holds("n1", key.encode()) for key in (*keys, "h", "replaced"))
+            await cluster.pass_s(3)
+            assert not any(cluster.holds("n1", key.encode()) for key in (*keys, "h", "replaced"))
             if not stays_cache:
-                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
-                for name in one.names:
-                    await one.stop(name)
-                    await one.restart(name)
-            restoring = restoring_at(one, "n1")
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
+                for name in cluster.names:
+                    await cluster.stop(name)
+                    await cluster.restart(name)
+            restoring = restoring_at(cluster, "n1")
             assert (await restoring.begin(*origin))["warnings"] == []
             for _, packet in merged_of(backup).packets():
                 await restoring.merge(packet, *origin)
@@ -85,7 +87,9 @@ def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
         async with cache_on(3) as cache:
             await cache.send("n1", "CONFIG SET maxmemory 10mb")
             await cache.one.pass_s(0.5)
-            await cache.send("n1", *(f"HSET h {pairs(range(at, at + 500))}" for at in range(0, 5000, 500)))
+            await cache.send(
+                "n1", *(f"HSET h {pairs(range(first, first + 500))}" for first in range(0, 5000, 500))
+            )
             assert await cache.send("n1", "HLEN h", "CONFIG SET maxmemory 100k") == [b":5000\r\n", OK]
             await cache.one.pass_s(3)
             assert cache.size() == 0
@@ -106,15 +110,15 @@ def test_writes_wait_for_a_slow_replica() -> None:
 def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            one = cache.one
-            await one.set("n1", b"k", b"old", w=3)
-            await one.pass_s(0.1)
-            await one.isolate("n3")
-            assert (await one.set("n3", b"k", b"new", w=1)).ok
+            cluster = cache.one
+            await cluster.set("n1", b"k", b"old", w=3)
+            await cluster.pass_s(0.1)
+            await cluster.isolate("n3")
+            assert (await cluster.set("n3", b"k", b"new", w=1)).ok
             await cache.fill(2)
             assert await cache.send("n1", "GET k") == [NULL]
             await cache.send("n1", "CONFIG SET maxmemory 1gb")
-            await one.settle()
+            await cluster.settle()
             assert await cache.read_everywhere("GET k") == {b"$3\r\nnew\r\n"}
 
     run(scenario())
@@ -124,67 +128,67 @@ def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
     ("times", "read"),
     [(2, "GET k"), (7, "GET k"), (7, "EVAL_RO return(redis.call(ARGV[1],KEYS[1])) 1 k GET")],
 )
-def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) -> None:
-    """Not even in the moment of its return. After a long outage the node is refilled."""
+def test_a_returning_node_resurrects_no_older_value(times: int, read: str) -> None:
+    """This holds even at the moment of its return. After a long outage the node is refilled."""
 
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            one = cache.one
-            await one.set("n1", b"k", b"old", w=3)
-            await one.isolate("n3")
-            await one.set("n1", b"k", b"new")
+            cluster = cache.one
+            await cluster.set("n1", b"k", b"old", w=3)
+            await cluster.isolate("n3")
+            await cluster.set("n1", b"k", b"new")
             assert await cache.fill(times) * 3 / 2 < 1.2
             assert not cache.was_emptied()
-            client = one.connect("n3")
-            one.node("n3").members.subscribe(lambda view: client.send(read.encode() + b"\r\n"))
-            one.delay = lambda: 0.002
-            await one.heal()
+            client = cluster.connect("n3")
+            cluster.node("n3").members.subscribe(lambda view: client.send(read.encode() + b"\r\n"))
+            cluster.delay = lambda: 0.002
+            await cluster.heal()
             assert set(await client.wait(2)) == {NULL}
-            await one.settle()
+            await cluster.settle()
             await cache.fill(2)
-            await one.pass_s(3)
+            await cluster.pass_s(3)
             assert (await cache.read_everywhere(read), cache.tombstones()) == ({NULL}, 0)
 
     run(scenario())
 
 
-def test_a_late_hint_brings_no_older_value_back() -> None:
+def test_a_late_hint_resurrects_no_older_value() -> None:
     async def scenario() -> None:
         async with cache_on(4) as cache:
-            one = cache.one
-            first, _, third, fallback = one.preference(b"k")
-            await one.node(fallback).handoff.stop()
-            await one.isolate(third)
-            await one.set(first, b"k", b"old", w=3)
-            await one.heal()
-            await one.set(first, b"k", b"new", w=3)
+            cluster = cache.one
+            first, _, third, fallback = cluster.preference(b"k")
+            await cluster.node(fallback).handoff.stop()
+            await cluster.isolate(third)
+            await cluster.set(first, b"k", b"old", w=3)
+            await cluster.heal()
+            await cluster.set(first, b"k", b"new", w=3)
             await cache.fill(3)
-            await one.pass_s(3)
-            assert one.kept(fallback, b"k")
-            await one.stop(fallback)
-            await one.restart(fallback)
-            await one.settle()
+            await cluster.pass_s(3)
+            assert cluster.kept(fallback, b"k")
+            await cluster.stop(fallback)
+            await cluster.restart(fallback)
+            await cluster.settle()
             assert await cache.read_everywhere("GET k") == {NULL}
 
     run(scenario())
 
 
 @pytest.mark.parametrize("disk", ["power cut", "old copy", "empty"])
-def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> None:
+def test_a_disk_that_has_lost_writes_resurrects_no_older_value(disk: str) -> None:
     async def scenario() -> None:
         async with cache_on(3, storage={"sync_interval_ms": 60_000}) as cache:
-            one = cache.one
-            await one.set("n1", b"k", b"old", w=3)
-            await one.stop("n3")
-            old = copy.deepcopy(one.disks["n3"])
-            await one.restart("n3")
-            await one.set("n1", b"k", b"new", w=3)
+            cluster = cache.one
+            await cluster.set("n1", b"k", b"old", w=3)
+            await cluster.stop("n3")
+            old = copy.deepcopy(cluster.disks["n3"])
+            await cluster.restart("n3")
+            await cluster.set("n1", b"k", b"new", w=3)
             await cache.fill(3)
-            await one.pass_s(2)
-            assert not one.holds("n1", b"k")
-            one.crash("n3").power_cut(random.Random(1), "none")
-            await one.restart("n3", files={"old copy": old, "empty": type(old)()}.get(disk))
-            await one.settle()
+            await cluster.pass_s(2)
+            assert not cluster.holds("n1", b"k")
+            cluster.crash("n3").power_cut(random.Random(1), "none")
+            await cluster.restart("n3", files={"old copy": old, "empty": type(old)()}.get(disk))
+            await cluster.settle()
             assert await cache.read_everywhere("GET k") == {NULL}
             assert not cache.was_emptied()
 
@@ -201,7 +205,7 @@ def test_a_node_joins_a_full_cache() -> None:
             await administration.commit(staged["version"], force=False)
             await cache.fill(1, "GET hot")
             await cache.one.wait_until(
-                lambda: all(it.node.rebalancing.is_over() for it in cache.one.lives.values())
+                lambda: all(life.node.rebalancing.is_over() for life in cache.one.lives.values())
             )
             await cache.one.pass_s(2)
             assert await cache.fill(2, "GET hot") < 1.2
@@ -211,7 +215,7 @@ def test_a_node_joins_a_full_cache() -> None:
     run(scenario())
 
 
-def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
+def test_config_and_info_apply_to_the_selected_bucket() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.fill(2)
@@ -237,7 +241,7 @@ def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
     run(scenario())
 
 
-def test_evict_is_refused_for_exact_buckets() -> None:
+def test_evict_is_refused_for_strongly_consistent_buckets() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
@@ -259,17 +263,17 @@ def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_busy_keys_stay_through_a_long_outage(nodes):
+def test_hot_keys_survive_a_long_outage(nodes):
     async def scenario():
         async with cache_on(nodes) as cache:
-            one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            cluster, keys = cache.one, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}", "SET cold old")
-            await one.stop("n3")
-            await one.pass_s(1)
+            await cluster.stop("n3")
+            await cluster.pass_s(1)
             await cache.send("n1", "SET cold new")
             await cache.fill(15, f"MGET {keys}")
-            await one.restart("n3")
-            await one.settle()
+            await cluster.restart("n3")
+            await cluster.settle()
             assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
             assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
 
@@ -278,18 +282,18 @@ def test_busy_keys_stay_through_a_long_outage(nodes):
 
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize(("size", "delay_s"), [(10, 0), (50, 0.01)])
-def test_a_burst_of_writes_waits_for_the_purge_when_a_node_stops_and_when_it_returns(nodes, size, delay_s):
+def test_a_write_burst_waits_for_the_purge_when_a_node_stops_or_returns(nodes, size, delay_s):
     """Small values leave tombstones of almost their own size, which fill the cache within a second."""
 
     async def scenario():
         async with cache_on(nodes) as cache:
-            one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            cluster, keys = cache.one, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}")
             await cache.fill(1.5, f"MGET {keys}", size=size)
-            one.delay = lambda: delay_s
-            await one.stop("n3")
+            cluster.delay = lambda: delay_s
+            await cluster.stop("n3")
             await cache.fill(2, f"MGET {keys}", size=size)
-            await one.restart("n3")
+            await cluster.restart("n3")
             await cache.fill(2, f"MGET {keys}", size=size)
             assert not cache.was_emptied()
             assert await cache.send("n1", f"EXISTS {keys}") == [b":20\r\n"]
@@ -297,33 +301,33 @@ def test_a_burst_of_writes_waits_for_the_purge_when_a_node_stops_and_when_it_ret
     run(scenario())
 
 
-def test_writes_wait_only_for_a_while_if_the_other_nodes_never_agree_to_an_exclusion():
+def test_writes_wait_only_briefly_if_the_nodes_never_agree_to_an_exclusion():
     async def scenario():
         async with cache_on(3) as cache:
-            one = cache.one
+            cluster = cache.one
             await cache.fill(1, size=200)
             for name in ("n1", "n2"):
-                one.node(name).evictor.exclusions.check = Mock(side_effect=Unavailable("is comparing"))
-            await one.stop("n3")
-            began_s = one.loop.time()
+                cluster.node(name).evictor.exclusions.check = Mock(side_effect=Unavailable("is comparing"))
+            await cluster.stop("n3")
+            began_s = cluster.loop.time()
             assert await cache.fill(2, size=200) < 1.4
-            assert (cache.was_emptied(), one.loop.time() - began_s > 2) == (True, True)
-            began_s = one.loop.time()
+            assert (cache.was_emptied(), cluster.loop.time() - began_s > 2) == (True, True)
+            began_s = cluster.loop.time()
             await cache.fill(2, size=200)
-            assert one.loop.time() - began_s < 2
+            assert cluster.loop.time() - began_s < 2
 
     run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"])
-def test_a_volatile_policy_keeps_the_keys_without_a_time_to_live(policy):
+def test_a_volatile_policy_keeps_keys_without_a_ttl(policy):
     async def scenario():
         async with cache_on(3) as cache:
             await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}")
             await cache.one.pass_s(1)
             await cache.send("n1", "RPUSH queue a b", "SET k v", "SET late v EX 9999")
             for _ in range(80):
-                assert set(await cache.send("n1", *(f"{one} EX 999" for one in cache.writes()))) == {OK}
+                assert set(await cache.send("n1", *(f"{write} EX 999" for write in cache.writes()))) == {OK}
             assert cache.size() < 1.2
             assert await cache.send("n2", "LLEN queue", "EXISTS k") == [b":2\r\n", b":1\r\n"]
             if policy != "volatile-random":
@@ -355,7 +359,7 @@ def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
         (False, True, False, 201, False, False),
     ],
 )
-def test_the_wait_for_a_purge_ends_when_it_succeeds_is_impossible_or_the_cache_has_grown_by_a_fifth(
+def test_purge_stall_ends_on_success_impossibility_or_growth_by_a_fifth(
     has_failed, are_up, excludes, growth, waits, has_given_up
 ):
     protocol = Mock(has_failed=has_failed, are_all_replicas_up=are_up, bytes_of=lambda _: 900 + growth)

@@ -20,8 +20,8 @@ async def load(cache, percent, name="n1"):
     await cache.send(name, *(f"SET k{next(cache._numbers):03} {'v' * 1905} EX 99" for _ in range(percent)))
 
 
-async def stopped(cache):
-    """The stopped evictor of n1, and its state of the cache."""
+async def stop_evictor(cache):
+    """Stop the evictor of n1, and return it with its state for the cache."""
     await cache.one.pass_s(0.01)
     evictor = cache.one.node("n1").evictor
     await evictor.stop()
@@ -31,7 +31,7 @@ async def stopped(cache):
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("percent", "least", "most"), [(97, 0.96, 1), (104, 0.94, 1.005), (130, 0.85, 0.94)])
-def test_an_excess_goes_at_once_and_a_burst_leaves_headroom(policy, nodes, percent, least, most):
+def test_an_excess_is_evicted_at_once_and_a_burst_leaves_headroom(policy, nodes, percent, least, most):
     async def scenario():
         async with cache_on(nodes, policy=policy) as cache:
             await cache.one.pass_s(0.01)
@@ -52,17 +52,17 @@ def test_an_excess_goes_at_once_and_a_burst_leaves_headroom(policy, nodes, perce
 def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
     async def scenario():
         async with cache_on(3) as cache:
-            one = cache.one
-            await one.isolate("n3")
-            await one.set("n3", b"large", bytes(2 * LIMIT), w=1)
+            cluster = cache.one
+            await cluster.isolate("n3")
+            await cluster.set("n3", b"large", bytes(2 * LIMIT), w=1)
             for percent, evicts in ((102, False), (5, True)):
                 await load(cache, percent)
-                await one.pass_s(0.05)
-                assert bool(one.node("n1").evictor.evicted.total()) == evicts
-            assert not (one.node("n3").evictor.evicted.total())
-            assert not (one.node("n3").buckets.paused)
+                await cluster.pass_s(0.05)
+                assert bool(cluster.node("n1").evictor.evicted.total()) == evicts
+            assert not (cluster.node("n3").evictor.evicted.total())
+            assert not (cluster.node("n3").buckets.paused)
             assert not (cache.was_emptied())
-            assert not (one.node("n1").evictor._caches[BUCKET].escalation.excludes)
+            assert not (cluster.node("n1").evictor._caches[BUCKET].escalation.excludes)
 
     run(scenario())
 
@@ -82,7 +82,7 @@ def test_the_shares_of_all_nodes_add_up_to_the_limit_of_each_replica(together):
 def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
     async def scenario():
         async with cache_on(4) as cache:
-            evictor, state = await stopped(cache)
+            evictor, state = await stop_evictor(cache)
             for is_over in (False, True):
                 state.partition_fraction, evictor._core.rebalancing.is_over = 1.0, is_over.__bool__
                 evictor._compute_share(state)
@@ -91,11 +91,11 @@ def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
     run(scenario())
 
 
-def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
+def test_a_cache_is_capped_shrunk_and_released_with_its_nodes_memory_use():
     async def scenario():
         async with cache_on(1) as cache:
-            evictor, state = await stopped(cache)
-            for used, is_new_second, stored, room in [
+            evictor, state = await stop_evictor(cache)
+            for used, is_new_second, stored, cap_mib in [
                 (79, True, 21, math.inf),
                 (80, False, 21, 21),
                 (91, True, 30, 21),
@@ -108,7 +108,7 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
                 evictor._store = SimpleNamespace(memory=SimpleNamespace(used_bytes=used, bytes_max=100))
                 evictor._protocol.bytes_of = lambda bucket, stored=stored: stored * MIB
                 evictor._fit_memory(state, is_new_second=is_new_second)
-                assert state.memory_cap == pytest.approx(room * MIB)
+                assert state.memory_cap == pytest.approx(cap_mib * MIB)
 
     run(scenario())
 
@@ -135,7 +135,7 @@ def test_a_cache_without_a_limit_evicts_when_memory_is_short(monkeypatch):
 def test_writes_wait_above_the_ceiling_but_not_forever(end):
     async def scenario():
         async with cache_on(1) as cache:
-            evictor, state = await stopped(cache)
+            evictor, state = await stop_evictor(cache)
             await cache.one.pass_s(3)
             for stored, is_write_throttled in ((state.ceiling, False), (state.ceiling + 1, True)):
                 evictor._protocol.bytes_of = lambda bucket, stored=stored: stored
@@ -157,13 +157,13 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
     run(scenario())
 
 
-def test_purging_resumes_after_a_failed_settlement():
+def test_purging_resumes_after_a_failed_purge_round():
     async def scenario():
         async with cache_on(3) as cache:
-            replicas = cache.one.node("n1").evictor._protocol
-            replicas.has_failed = True
+            protocol = cache.one.node("n1").evictor._protocol
+            protocol.has_failed = True
             await cache.one.pass_s(1.1)
-            assert not replicas.has_failed
+            assert not protocol.has_failed
 
     run(scenario())
 
@@ -171,10 +171,12 @@ def test_purging_resumes_after_a_failed_settlement():
 def test_all_replicas_learn_of_a_read():
     async def scenario():
         async with cache_on(3) as cache:
-            one = cache.one
-            await one.get("n1", b"k", r=1)
-            await one.pass_s(1.1)
-            assert all(life.node.evictor._recency.ticks(one.digest(b"k"))[0] for life in one.lives.values())
+            cluster = cache.one
+            await cluster.get("n1", b"k", r=1)
+            await cluster.pass_s(1.1)
+            assert all(
+                life.node.evictor._recency.ticks(cluster.digest(b"k"))[0] for life in cluster.lives.values()
+            )
 
     run(scenario())
 
@@ -182,7 +184,7 @@ def test_all_replicas_learn_of_a_read():
 def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
     async def scenario():
         async with cache_on(1) as cache:
-            evictor, state = await stopped(cache)
+            evictor, state = await stop_evictor(cache)
             await load(cache, 105)
             for limit in ("evictor._TASKS_MAX", "protocol._AWAITING_PURGE_MAX"):
                 with monkeypatch.context() as patch:
@@ -203,7 +205,7 @@ def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
 def test_headroom_is_kept_only_before_its_deadline():
     async def scenario():
         async with cache_on(1) as cache:
-            evictor, state = await stopped(cache)
+            evictor, state = await stop_evictor(cache)
             await load(cache, 97)
             evictor._clock = SimpleNamespace(monotonic_ns=lambda: 5, wall_ms=evictor._clock.wall_ms)
             for deadline_ns, evicts in ((4, False), (5, False), (6, True)):
@@ -221,7 +223,7 @@ def test_a_write_does_not_visit_idle_caches():
             await node.bucket_changes.set_properties(b"idle", BucketProperties(evict=True, bytes_max=MIB))
             await cache.one.pass_s(0.01)
             compute = node.evictor._compute_share
-            node.evictor._compute_share = lambda one: (visited.append(one.bucket.name), compute(one))
+            node.evictor._compute_share = lambda state: (visited.append(state.bucket.name), compute(state))
             for _ in range(20):
                 await load(cache, 1)
                 await cache.one.pass_s(0.005)

@@ -17,28 +17,28 @@ from tests.features.caches.harness import cache_on
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
+def test_only_a_complete_node_that_lacks_just_the_excluded_peer_consents():
     async def scenario():
         async with cache_on(3) as cache:
-            one, node = cache.one, cache.one.node("n1")
+            cluster, node = cache.one, cache.one.node("n1")
             exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
             with pytest.raises(Unavailable, match="cannot exclude"):
-                await one.node("n2").evictor._protocol._endpoint.call("n1", EvictRequest(exclusion))
-            await one.isolate("n3")
-            await one.set("n1", b"k", b"v")
+                await cluster.node("n2").evictor._protocol._endpoint.call("n1", EvictRequest(exclusion))
+            await cluster.isolate("n3")
+            await cluster.set("n1", b"k", b"v")
             with pytest.raises(Unavailable, match="must first finish anti-entropy"):
                 exclusions.check(exclusion)
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             exclusions.check(exclusion)
             node.hints.add_sets(
-                "n2", [(one.digest(b"k"), digest.address_name(BUCKET, b"k"), one.holds("n1", b"k"))]
+                "n2", [(cluster.digest(b"k"), digest.address_name(BUCKET, b"k"), cluster.holds("n1", b"k"))]
             )
             with pytest.raises(Unavailable, match="has hints"):
                 exclusions.check(exclusion)
             node.anti_entropy.note_gap(BUCKET)
             with pytest.raises(Unavailable, match="cannot exclude"):
                 exclusions.check(exclusion)
-            assert one.node("n3").evictor.exclusions.absent_node() == ""
+            assert cluster.node("n3").evictor.exclusions.absent_node() == ""
 
     run(scenario())
 
@@ -48,16 +48,16 @@ def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
 
     async def scenario():
         async with cache_on(3) as cache:
-            one = cache.one
-            roll_back = one.snapshot("n2")
-            await one.set("n3", b"k", b"v", w=3)
+            cluster = cache.one
+            roll_back = cluster.snapshot("n2")
+            await cluster.set("n3", b"k", b"v", w=3)
             roll_back()
-            await one.isolate("n3")
-            replicas = one.node("n1").evictor._protocol
-            while not replicas.exclusions.latest.node:
-                await replicas.run_purge_round()
-                await one.pass_s(0.3)
-            assert one.holds("n2", b"k") == one.holds("n1", b"k")
+            await cluster.isolate("n3")
+            protocol = cluster.node("n1").evictor._protocol
+            while not protocol.exclusions.latest.node:
+                await protocol.run_purge_round()
+                await cluster.pass_s(0.3)
+            assert cluster.holds("n2", b"k") == cluster.holds("n1", b"k")
 
     run(scenario())
 
@@ -75,7 +75,7 @@ def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
     run(scenario())
 
 
-def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement():
+def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_purge_round():
     async def scenario():
         async with cache_on(1) as cache:
             for exclusion in (
@@ -111,8 +111,8 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
 
     async def scenario():
         async with cache_on(3) as cache:
-            one, node = cache.one, cache.one.node("n1")
-            await one.set("n1", b"k", b"deleted", w=3)
+            cluster, node = cache.one, cache.one.node("n1")
+            await cluster.set("n1", b"k", b"deleted", w=3)
             tickets = {log: log.system_put(b"test", b"1") for log in (node.engine, node.hint_engine)}
             metadata = node.buckets.export([])
             if obstacle == "bucket table":

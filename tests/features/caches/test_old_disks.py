@@ -1,4 +1,5 @@
-"""A node with an old disk drops its own copy of a cache if a complete replica is known, and nothing else."""
+"""A node restarted from an old disk copy drops only its replica of a cache, and only if a complete one is
+known."""
 
 from __future__ import annotations
 
@@ -16,29 +17,29 @@ COUNT = "EXISTS " + " ".join(f"f{number}" for number in range(40))
 
 
 async def evict(cache: Cache) -> None:
-    """Let all nodes settle an eviction."""
+    """Cause an eviction, and wait until all nodes have purged it."""
     await cache.send("n1", f"SET large {'v' * 210_000} EX 99")
     await cache.one.pass_s(1.1)
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_an_old_disk_takes_no_key_from_a_former_cache(nodes):
+def test_an_old_disk_removes_no_key_from_a_former_cache(nodes):
     async def scenario():
         async with cache_on(nodes) as cache:
-            one = cache.one
-            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(evict=True))
-            (key,) = one.keys_of(one.preference(b"k")[:3])
-            name = one.preference(key)[0]
-            await one.set("n1", key, b"old", w=3)
-            await one.pass_s(0.3)
-            old = disk_of(one, name)
+            cluster = cache.one
+            await cluster.node("n1").bucket_changes.set_properties(b"other", BucketProperties(evict=True))
+            (key,) = cluster.keys_of(cluster.preference(b"k")[:3])
+            name = cluster.preference(key)[0]
+            await cluster.set("n1", key, b"old", w=3)
+            await cluster.pass_s(0.3)
+            old = disk_of(cluster, name)
             await cache.send("n1", "CONFIG SET maxmemory 1")
-            await one.pass_s(1.5)
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
-            await one.pass_s(0.3)
+            await cluster.pass_s(1.5)
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
+            await cluster.pass_s(0.3)
             await cache.send("n1", f"MSET {pairs(range(40))}")
-            await one.stop(name)
-            await one.restart(name, files=old)
+            await cluster.stop(name)
+            await cluster.restart(name, files=old)
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
             assert await cache.read_everywhere(f"GET {key.decode()}") == {NULL}
 
@@ -51,20 +52,20 @@ def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
 
     async def scenario():
         async with cache_on(3, policy="volatile-lru") as cache:
-            one = cache.one
-            await one.set("n1", b"k", b"old", w=3)
-            await one.pass_s(0.3)
-            old = disk_of(one, "n1")
+            cluster = cache.one
+            await cluster.set("n1", b"k", b"old", w=3)
+            await cluster.pass_s(0.3)
+            old = disk_of(cluster, "n1")
             await cache.send("n1", "DEL k")
             await evict(cache)
-            assert not one.holds("n2", b"k")
-            await one.stop("n1")
+            assert not cluster.holds("n2", b"k")
+            await cluster.stop("n1")
             for name in ("n2", "n3"):
-                await one.isolate(name)
-                await one.heal()
-                one.node(name).store.on_gap(bucket)
-            await one.restart("n1", files=old)
-            await one.repair()
+                await cluster.isolate(name)
+                await cluster.heal()
+                cluster.node(name).store.on_gap(bucket)
+            await cluster.restart("n1", files=old)
+            await cluster.repair()
             assert await cache.read_everywhere("GET k") == {reply}
 
     run(scenario())
@@ -75,21 +76,23 @@ def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
 def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_backup):
     async def scenario():
         async with cache_on(5, policy="volatile-lru") as cache:
-            one, disks = cache.one, {}
+            cluster, disks = cache.one, {}
             await cache.send("n1", f"MSET {pairs(range(40))}")
-            for name in one.names:
+            for name in cluster.names:
                 await evict(cache)
-                disks[name] = disk_of(one, name)
+                disks[name] = disk_of(cluster, name)
                 if is_backup:
                     disks[name].open(f"{DIRECTORY}/{FROM_BACKUP}", create=True).close()
-            spaces = [one.node(name).buckets.get(BUCKET).space for name in one.names]
-            for name in one.names:
-                await one.stop(name)
-            for name in one.names:
-                await one.restart(name, files=disks[name], agreed=False)
-            await one.settle()
+            spaces = [cluster.node(name).buckets.get(BUCKET).space for name in cluster.names]
+            for name in cluster.names:
+                await cluster.stop(name)
+            for name in cluster.names:
+                await cluster.restart(name, files=disks[name], agreed=False)
+            await cluster.settle()
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
-            assert (spaces == [one.node(name).buckets.get(BUCKET).space for name in one.names]) == is_backup
+            assert (
+                spaces == [cluster.node(name).buckets.get(BUCKET).space for name in cluster.names]
+            ) == is_backup
 
     run(scenario())
 
@@ -109,16 +112,16 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
 def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, timestamp, reports, drops):
     async def scenario():
         async with cache_on(nodes) as cache:
-            one = cache.one
+            cluster = cache.one
             await cache.send("n1", f"MSET {pairs(range(40))}", "SELECT 1", f"MSET {pairs(range(40))}")
-            await one.stop("n1")
-            node, dropped = await one.restart("n1"), []
+            await cluster.stop("n1")
+            node, dropped = await cluster.restart("n1"), []
             node.evictor.exclusions.drop_copies = dropped.extend
             for complete in reports * 2:
-                one.node("n2").evictor._protocol.send_notice(
+                cluster.node("n2").evictor._protocol.send_notice(
                     "n1", EvictionHistory(node.buckets.export([]), timestamp, None, complete)
                 )
-            await one.pass_s(0.01)
+            await cluster.pass_s(0.01)
             assert dropped == [BUCKET] * drops
 
     run(scenario())
@@ -127,18 +130,18 @@ def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(node
 def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
     async def scenario():
         async with cache_on(4) as cache:
-            one, told = cache.one, []
+            cluster, reported = cache.one, []
             await evict(cache)
-            await one.stop("n4")
-            await one.restart("n4")
-            replicas = one.node("n1").evictor._protocol
-            replicas.send_notice = lambda node, history: told.append(sorted(history.complete))
-            replicas._send_history(["n4"])
+            await cluster.stop("n4")
+            await cluster.restart("n4")
+            protocol = cluster.node("n1").evictor._protocol
+            protocol.send_notice = lambda node, history: reported.append(sorted(history.complete))
+            protocol._send_history(["n4"])
             for name in ("n2", "n1"):
-                one.node(name).anti_entropy.is_empty = True
-                await one.pass_s(0.15)
-                replicas._send_history(["n4"])
-            assert told == [["n1", "n2", "n3"], ["n1"], []]
+                cluster.node(name).anti_entropy.is_empty = True
+                await cluster.pass_s(0.15)
+                protocol._send_history(["n4"])
+            assert reported == [["n1", "n2", "n3"], ["n1"], []]
 
     run(scenario())
 
@@ -146,18 +149,18 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
 def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_restart():
     async def scenario():
         async with cache_on(4, spares=1, policy="volatile-lru") as cache:
-            one = cache.one
+            cluster = cache.one
             await cache.send("n1", f"MSET {pairs(range(40))}")
-            await one.stop("n4")
+            await cluster.stop("n4")
             await evict(cache)
-            await one.restart("n4")
-            administration = one.node("n1").administration
+            await cluster.restart("n4")
+            administration = cluster.node("n1").administration
             staged = await administration.stage({"action": "join", "node": "n4"})
             await administration.commit(staged["version"], force=False)
-            await one.wait_until(one.is_settled)
-            space = one.node("n4").buckets.get(BUCKET).space
-            await one.stop("n4")
-            assert (await one.restart("n4")).buckets.get(BUCKET).space == space
+            await cluster.wait_until(cluster.is_settled)
+            space = cluster.node("n4").buckets.get(BUCKET).space
+            await cluster.stop("n4")
+            assert (await cluster.restart("n4")).buckets.get(BUCKET).space == space
 
     run(scenario())
 
@@ -166,21 +169,21 @@ def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_rest
 def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
     async def scenario():
         async with cache_on(4) as cache:
-            one = cache.one
-            first, _, third, fallback = one.preference(b"k")
-            await one.node(fallback).handoff.stop()
-            await one.isolate(third)
-            await one.set(first, b"k", b"old", w=3)
-            await one.heal()
-            assert one.kept(fallback, b"k")
-            await one.stop(fallback)
-            await one.set(first, b"k", b"new", w=3)
-            await one.pass_s(1)
+            cluster = cache.one
+            first, _, third, fallback = cluster.preference(b"k")
+            await cluster.node(fallback).handoff.stop()
+            await cluster.isolate(third)
+            await cluster.set(first, b"k", b"old", w=3)
+            await cluster.heal()
+            assert cluster.kept(fallback, b"k")
+            await cluster.stop(fallback)
+            await cluster.set(first, b"k", b"new", w=3)
+            await cluster.pass_s(1)
             await cache.fill(3, name=first, size=200)
-            await one.pass_s(1.1)
-            assert not one.holds(first, b"k")
-            await one.restart(fallback)
-            await one.settle()
+            await cluster.pass_s(1.1)
+            assert not cluster.holds(first, b"k")
+            await cluster.restart(fallback)
+            await cluster.settle()
             assert (await cache.read_everywhere("GET k"), cache.was_emptied()) == ({NULL}, False)
 
     run(scenario())
@@ -204,18 +207,18 @@ def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flu
     run(scenario())
 
 
-def test_a_linked_node_is_told_of_earlier_evictions_when_it_enters_the_layout():
+def test_a_linked_node_learns_of_earlier_evictions_when_it_enters_the_layout():
     async def scenario():
         async with cache_on(4, spares=1) as cache:
-            one, told = cache.one, []
+            cluster, sent = cache.one, []
             await evict(cache)
-            node = one.node("n1")
-            node.evictor._protocol.send_notice = lambda peer, news: told.append((peer, news))
+            node = cluster.node("n1")
+            node.evictor._protocol.send_notice = lambda peer, notice: sent.append((peer, notice))
             staged = await node.administration.stage({"action": "join", "node": "n4"})
             await node.administration.commit(staged["version"], force=False)
-            await one.wait_until(lambda: "n4" in node.batches.view.nodes)
-            assert [(peer, news.stamp > 0) for peer, news in told if isinstance(news, EvictionHistory)] == [
-                ("n4", True)
-            ]
+            await cluster.wait_until(lambda: "n4" in node.batches.view.nodes)
+            assert [
+                (peer, notice.stamp > 0) for peer, notice in sent if isinstance(notice, EvictionHistory)
+            ] == [("n4", True)]
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""The steps DeleteKeys, PreparePurge and Purge, driven by hand."""
+"""The eviction protocol's steps DeleteKeys, PreparePurge and Purge, triggered explicitly."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ NAME = digest.address_name(BUCKET, b"k")
 
 
 @asynccontextmanager
-async def by_hand():
-    """Three nodes that hold the hash ``k`` and evict nothing by themselves, and the protocol of n1."""
+async def manual_eviction():
+    """Three nodes that hold the hash ``k``, with their evictors stopped. Yields the cache and n1's
+    protocol."""
     async with cache_on(3) as cache:
         await cache.send("n1", "HSET k f v")
         await cache.one.pass_s(0.01)
@@ -39,10 +40,10 @@ async def by_hand():
 
 
 async def delete_keys(cache, *, purges=True):
-    one, node = cache.one, cache.one.node("n1")
-    dead = tombstone_of(one.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
+    cluster, node = cache.one, cache.one.node("n1")
+    dead = tombstone_of(cluster.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
     await node.evictor._protocol.delete_keys(
-        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], forms_lot=purges
+        node.buckets.get(BUCKET), [(cluster.digest(b"k"), NAME, dead)], forms_lot=purges
     )
 
 
@@ -55,21 +56,21 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
     monkeypatch.setattr("sadik.features.caches.protocol._UNANSWERED_MAX", 2)
 
     async def scenario():
-        async with by_hand() as (cache, replicas):
+        async with manual_eviction() as (cache, protocol):
             await delete_keys(cache, purges=purges)
-            assert (replicas.has_purgeable_lots, replicas.has_backlog) == (False, True)
-            await replicas.run_purge_round()
-            assert (replicas.has_purgeable_lots, replicas.has_backlog, replicas.removing_elements) == (
+            assert (protocol.has_purgeable_lots, protocol.has_backlog) == (False, True)
+            await protocol.run_purge_round()
+            assert (protocol.has_purgeable_lots, protocol.has_backlog, protocol.removing_elements) == (
                 purges,
                 False,
                 [],
             )
             assert (cache.tombstones(), pending(cache)) == (3, 3 * purges)
             monkeypatch.setattr("sadik.features.caches.protocol._AWAITING_PURGE_MAX", 1)
-            assert replicas.has_backlog == purges
-            await replicas.run_purge_round()
+            assert protocol.has_backlog == purges
+            await protocol.run_purge_round()
             await cache.one.pass_s(0.01)
-            assert (cache.size() == 0, pending(cache), replicas.has_failed) == (purges, 0, False)
+            assert (cache.size() == 0, pending(cache), protocol.has_failed) == (purges, 0, False)
 
     run(scenario())
 
@@ -77,96 +78,99 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
 @pytest.mark.parametrize("fault", ["refusal", "restart", "hint", "broken link", "move"])
 def test_tombstones_stay_after_a_fault(fault):
     async def scenario():
-        async with by_hand() as (cache, replicas):
-            one, other = cache.one, cache.one.node("n2")
-            old = one.holds("n1", b"k")
+        async with manual_eviction() as (cache, protocol):
+            cluster, other = cache.one, cache.one.node("n2")
+            old = cluster.holds("n1", b"k")
             if fault == "refusal":
                 other.evictor._tombstones.store = lambda bucket, items: []
             await delete_keys(cache)
-            await one.pass_s(0.01)
-            assert replicas.has_failed == (fault == "refusal")
+            await cluster.pass_s(0.01)
+            assert protocol.has_failed == (fault == "refusal")
             if fault == "restart":
-                await one.stop("n3")
-                await one.restart("n3")
-                assert (replicas.has_purgeable_lots, pending(cache)) == (False, 0)
+                await cluster.stop("n3")
+                await cluster.restart("n3")
+                assert (protocol.has_purgeable_lots, pending(cache)) == (False, 0)
             elif fault == "hint":
                 await other.handoff.stop()
-                other.hints.add_sets("n3", [(one.digest(b"k"), NAME, old)])
+                other.hints.add_sets("n3", [(cluster.digest(b"k"), NAME, old)])
                 with pytest.raises(Unavailable, match="has hints"):
-                    await one.node("n1").barrier.probe(["n2"], 100)
+                    await cluster.node("n1").barrier.probe(["n2"], 100)
             elif fault == "broken link":
-                await one.isolate("n2", "n3")
+                await cluster.isolate("n2", "n3")
             elif fault == "move":
                 other.evictor._core.rebalancing.is_over = lambda: False
                 assert other.evictor._protocol.are_all_replicas_up
-                other.members.present = lambda: {*one.names, "former"}
-            await replicas.run_purge_round()
-            await one.pass_s(0.01)
-            assert replicas.has_failed == (fault not in ("refusal", "restart"))
-            assert (bool(one.holds("n1", b"k")), pending(cache)) == (True, 0)
+                other.members.present = lambda: {*cluster.names, "former"}
+            await protocol.run_purge_round()
+            await cluster.pass_s(0.01)
+            assert protocol.has_failed == (fault not in ("refusal", "restart"))
+            assert (bool(cluster.holds("n1", b"k")), pending(cache)) == (True, 0)
 
     run(scenario())
 
 
 @pytest.mark.parametrize("is_away", [True, False])
-def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
+def test_a_node_is_excluded_only_if_no_other_node_reaches_it(is_away):
     async def scenario():
-        async with by_hand() as (cache, replicas):
-            one = cache.one
-            await one.isolate("n3", *(() if is_away else ("n1",)))
+        async with manual_eviction() as (cache, protocol):
+            cluster = cache.one
+            await cluster.isolate("n3", *(() if is_away else ("n1",)))
             # The first attempt only starts anti-entropy.
-            await replicas.run_purge_round()
-            await one.pass_s(0.1)
+            await protocol.run_purge_round()
+            await cluster.pass_s(0.1)
             await delete_keys(cache)
-            await one.pass_s(0.01)
-            await replicas.run_purge_round()
-            assert (replicas.exclusions.latest.node == "n3", not one.holds("n1", b"k")) == (is_away, is_away)
-            await one.heal()
+            await cluster.pass_s(0.01)
+            await protocol.run_purge_round()
+            assert (protocol.exclusions.latest.node == "n3", not cluster.holds("n1", b"k")) == (
+                is_away,
+                is_away,
+            )
+            await cluster.heal()
             assert await cache.read_everywhere("EXISTS k") == {b":0\r\n"}
-            assert bool(one.node("n3").store.backdating.evicted) == is_away
+            assert bool(cluster.node("n3").store.backdating.evicted) == is_away
             await delete_keys(cache)
-            await one.pass_s(0.01)
-            await replicas.run_purge_round()
-            assert not replicas.exclusions.latest.node
+            await cluster.pass_s(0.01)
+            await protocol.run_purge_round()
+            assert not protocol.exclusions.latest.node
 
     run(scenario())
 
 
-def test_a_node_refuses_to_settle_under_another_layout_or_without_a_live_node():
+def test_prepare_purge_is_refused_under_another_layout_or_if_it_excludes_a_live_node():
     async def scenario():
-        async with by_hand() as (cache, replicas):
+        async with manual_eviction() as (cache, protocol):
             mark = cache.one.node("n1").members.view.layout.mark
-            for order in (PreparePurge(mark + 1, 5), PreparePurge(mark, 5, Exclusion("n3", 5, ()))):
+            for request in (PreparePurge(mark + 1, 5), PreparePurge(mark, 5, Exclusion("n3", 5, ()))):
                 with pytest.raises(Unavailable):
-                    await replicas._endpoint.call("n2", EvictRequest(order))
+                    await protocol._endpoint.call("n2", EvictRequest(request))
 
     run(scenario())
 
 
-def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
+def test_the_purge_timestamp_only_rises_and_survives_a_power_cut():
     async def scenario():
-        async with by_hand() as (cache, replicas):
+        async with manual_eviction() as (cache, protocol):
             mark = cache.one.node("n1").members.view.layout.mark
             for timestamp in (5, 4):
-                await replicas._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
+                await protocol._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
             cache.one.crash("n2").power_cut(random.Random(1), "none")
             assert (await cache.one.restart("n2")).store.backdating.evicted == 5
 
     run(scenario())
 
 
-def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_timestamp():
+def test_backdating_is_limited_only_after_all_clocks_have_passed_the_purge_timestamp():
     async def scenario():
-        async with by_hand() as (cache, replicas):
+        async with manual_eviction() as (cache, protocol):
             store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
             timestamp = store.hybrid.wall() + timestamp_at(300)
-            await replicas._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
+            await protocol._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
             assert store.backdating.evicted == 0
             assert store.timestamp_above(0) > timestamp
-            replicas.send_notice("n2", Purge([], timestamp))
+            protocol.send_notice("n2", Purge([], timestamp))
             await cache.one.pass_s(0.01)
             assert store.backdating.evicted == timestamp
-            await replicas._endpoint.call(
+            await protocol._endpoint.call(
                 "n2", EvictRequest(PreparePurge(mark, timestamp + timestamp_at(60_000)))
             )
             assert store.timestamp_above(0) < timestamp + timestamp_at(1000)

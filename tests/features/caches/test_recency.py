@@ -1,4 +1,4 @@
-"""The table of uses."""
+"""The table that tracks how recently and how often keys are used, for LRU and LFU."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ def test_later_uses_have_greater_ticks_also_after_the_table_has_grown() -> None:
         recency.note(digests)
         recency.tick()
     recency.fit(100_000)
-    assert [set(recency.ticks(one).tolist()) for one in (never, early, late)] == [{0}, {2}, {3}]
+    assert [set(recency.ticks(digests).tolist()) for digests in (never, early, late)] == [{0}, {2}, {3}]
 
 
-def test_a_hot_key_outlasts_any_number_of_others_by_uses_of_its_elements() -> None:
+def test_uses_of_its_elements_keep_a_hot_key_tracked_among_many_others() -> None:
     rng, recency = random.Random(2), Recency()
     hot, cold = rng.randbytes(16), rng.randbytes(16)
     recency.note(cold)

@@ -66,7 +66,7 @@ def test_a_purge_removes_only_a_key_with_nothing_but_its_tombstone(meanwhile):
         assert restarted.purged_below[cache.bucket.name] > versions.timestamp_max(dead)
 
 
-def test_a_sweep_takes_pages_and_spares_newer_elements(monkeypatch):
+def test_element_removal_works_in_pages_and_spares_newer_elements(monkeypatch):
     monkeypatch.setattr("sadik.features.caches.tombstones._PAGE_KEYS", 4)
     cache = LocalCache()
     cache.hset("k", range(7))

@@ -14,7 +14,7 @@ from tests.features.caches.harness import HEARTBEATS, NULL, OK, Cache, cache_on
 from tests.network import pass_ms
 from tests.node.cluster import BUCKET, run
 
-ZERO, ONE = b":0\r\n", b":1\r\n"
+REPLY_0, REPLY_1 = b":0\r\n", b":1\r\n"
 CREATIONS = ["SET k v", "INCR k", "HSET k f v"]
 
 
@@ -25,8 +25,8 @@ def volatile(nodes=3, **options):
 def replicas_of(cache: Cache) -> list[str]:
     """The replicas of the key ``k``, with its coordinator first."""
     view = cache.one.node("n1").members.view
-    place = view.partition_of(cache.one.digest(b"k"))
-    return list(view.owners(place, 3, BUCKET))
+    partition = view.partition_of(cache.one.digest(b"k"))
+    return list(view.owners(partition, 3, BUCKET))
 
 
 async def nominate(cache: Cache, at: str) -> bool:
@@ -52,7 +52,7 @@ async def set_properties(cache: Cache, **properties) -> None:
 
 
 async def miss(cache: Cache, names: list[str], *commands: str) -> None:
-    """Run commands that leave no trace on some replicas."""
+    """Run commands, and roll back the replicas ``names`` so that they have missed them."""
     roll_backs = [cache.one.snapshot(name) for name in names]
     await write(cache, *commands)
     for roll_back in roll_backs:
@@ -74,7 +74,7 @@ def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
             tombstone = cache.one.holds(first, b"k")
             await nominate(cache, first)
             assert cache.one.holds(first, b"k") == tombstone
-            assert await cache.read_everywhere("EXISTS k") == {ZERO}
+            assert await cache.read_everywhere("EXISTS k") == {REPLY_0}
             await cache.one.pass_s(1.1)
             assert cache.size() == 0
 
@@ -134,14 +134,14 @@ def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
 def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
     async def scenario():
         async with volatile() as cache:
-            one, (first, second, third) = cache.one, replicas_of(cache)
+            cluster, (first, second, third) = cache.one, replicas_of(cache)
             await set_properties(cache, w=w)
             await write(cache, "HSET k f v", "EXPIRE k 100")
             await miss(cache, [first, second], "PERSIST k")
-            one.network.path(third, first).draw_s = lambda: 0.005
+            cluster.network.path(third, first).draw_s = lambda: 0.005
             assert not await nominate(cache, first)
             await write(cache, "EXPIRE k 100")
-            await one.isolate(third)
+            await cluster.isolate(third)
             assert await nominate(cache, first)
 
     run(scenario())
@@ -165,7 +165,7 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, up
             is_evicted, (reply,) = await asyncio.gather(
                 later(-lag_ms, nominate(cache, first)), later(lag_ms, cache.send(second, "PERSIST k"))
             )
-            assert await cache.read_everywhere("EXISTS k") == {reply} == {ZERO if is_evicted else ONE}
+            assert await cache.read_everywhere("EXISTS k") == {reply} == {REPLY_0 if is_evicted else REPLY_1}
 
     run(scenario())
 
@@ -174,18 +174,18 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, up
 def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
     async def scenario():
         async with volatile() as cache:
-            one, first = cache.one, replicas_of(cache)[0]
+            cluster, first = cache.one, replicas_of(cache)[0]
             await write(cache, "HSET k f v", "EXPIRE k 100")
-            one.delay = lambda: 0.005
+            cluster.delay = lambda: 0.005
             eviction = asyncio.ensure_future(nominate(cache, first))
             await pass_ms(1)
-            node = one.node(first)
+            node = cluster.node(first)
             if change == "policy":
                 node.buckets.set_properties(BUCKET, node.buckets.initial_properties(BUCKET))
             elif change == "demotion":
                 node.health.mark_stopping()
             else:
-                one.cut(first)
+                cluster.cut(first)
             assert not await eviction
 
     run(scenario())
@@ -198,19 +198,19 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
 def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, commands):
     async def scenario():
         async with cache_on(3, policy=policy) as cache:
-            one = cache.one
+            cluster = cache.one
             for command in commands:
                 await write(cache, command)
             first, _, late = replicas_of(cache)
-            one.node(late).collector.expire = one.node(late).scans.step = lambda: False
-            await one.pass_s(1.15)
-            one.node(first).collector.expire()
-            await one.wait_until(lambda: versions.is_dead(one.holds(first, b"k")))
-            one.node(first).collector.expire()
-            await one.node(late).evictor.stop()
+            cluster.node(late).collector.expire = cluster.node(late).scans.step = lambda: False
+            await cluster.pass_s(1.15)
+            cluster.node(first).collector.expire()
+            await cluster.wait_until(lambda: versions.is_dead(cluster.holds(first, b"k")))
+            cluster.node(first).collector.expire()
+            await cluster.node(late).evictor.stop()
             await write(cache, "CONFIG SET maxmemory 1")
-            await one.pass_s(1.1)
-            assert await cache.read_everywhere("EXISTS k") == {ZERO}
+            await cluster.pass_s(1.1)
+            assert await cache.read_everywhere("EXISTS k") == {REPLY_0}
             assert cache.size() == 0
 
     run(scenario())
@@ -237,7 +237,7 @@ def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy)
     [("SET k 0 PX 5", "INCR k"), ("SET k old", "SADIK.PUT k '' new TTL_MS 100000")],
     ids=["counter", "sibling"],
 )
-def test_a_permanent_value_beside_an_expiry_is_not_evicted(commands):
+def test_a_permanent_value_next_to_an_expiring_one_is_not_evicted(commands):
     async def scenario():
         async with volatile(1) as cache:
             for command in commands:
@@ -283,28 +283,28 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
 def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(creation, delay_s):
     async def scenario():
         async with volatile(peers={**HEARTBEATS, "peer_timeout_ms": 2500}) as cache:
-            one, (first, second, _) = cache.one, replicas_of(cache)
+            cluster, (first, second, _) = cache.one, replicas_of(cache)
             await write(cache, creation, "EXPIRE k 100")
-            tombstones = one.node(first).evictor._tombstones
+            tombstones = cluster.node(first).evictor._tombstones
             store = tombstones.store
-            ends = [ends for ends in permutations(one.names, 2) if first in ends]
+            ends = [ends for ends in permutations(cluster.names, 2) if first in ends]
 
             def delay(seconds):
                 for pair in ends:
-                    one.network.path(*pair).draw_s = lambda: seconds
+                    cluster.network.path(*pair).draw_s = lambda: seconds
 
             tombstones.store = lambda bucket, items: (items and delay(delay_s)) or store(bucket, items)
             eviction = asyncio.ensure_future(nominate(cache, first))
-            await one.pass_s(0.01)
+            await cluster.pass_s(0.01)
             await cache.send(second, "GET other")
-            await one.wait_until(lambda: first in one.node(second).takeover.reasons())
-            assert await cache.send(second, "PERSIST k") == [ONE]
+            await cluster.wait_until(lambda: first in cluster.node(second).takeover.reasons())
+            assert await cache.send(second, "PERSIST k") == [REPLY_1]
             delay(0)
             await eviction
-            await one.pass_s(3)
-            await one.heal()
+            await cluster.pass_s(3)
+            await cluster.heal()
             assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
-            assert one.differences() == []
+            assert cluster.differences() == []
 
     run(scenario())
 
@@ -317,6 +317,6 @@ def test_an_eviction_that_all_other_replicas_refuse_is_revoked():
             for name in others:
                 cache.one.node(name).evictor._tombstones.store = lambda bucket, items: []
             await nominate(cache, first)
-            assert await cache.read_everywhere("HLEN k") == {ONE}
+            assert await cache.read_everywhere("HLEN k") == {REPLY_1}
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""Collections in memory: what a node has, kept up by each write, within a limit of bytes."""
+"""The collection cache: it mirrors the local replica, is updated by each write, and has a byte limit."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ from tests.clocks import HandClock
 from tests.node.store import BUCKET, add, put, record_of, store_of
 
 
-def named(store: Store, key: bytes) -> HashedKey:
+def hashed_key(store: Store, key: bytes) -> HashedKey:
     return HashedKey.of(store.buckets.get(BUCKET), key)
 
 
 def read(store: Store, key: bytes, kind: int = typed.HASH) -> CollectionCache:
-    """Take a collection into memory."""
-    for _ in store.observer.read(named(store, key), kind, 0):
+    """Load a collection into the cache."""
+    for _ in store.observer.read(hashed_key(store, key), kind, 0):
         pass
     return store.observer
 
 
 def count_of(store: Store, key: bytes, kind: int = typed.HASH) -> int | None:
-    """Elements as memory has them; None where the disk must be asked."""
-    kept = store.observer.current(named(store, key), kind, store.clock.wall_ms())
-    return None if kept is None else len(kept.collection)
+    """The number of elements in the cache, or None on a cache miss."""
+    entry = store.observer.current(hashed_key(store, key), kind, store.clock.wall_ms())
+    return None if entry is None else len(entry.collection)
 
 
-def test_memory_says_what_the_disk_does_after_any_writes() -> None:
-    """A collection that misses one write would be wrong until the node ends."""
+def test_cache_matches_the_engine_after_any_writes() -> None:
+    """A cached collection that missed one write would stay wrong until the node stops."""
     rng = random.Random(1)
     store = store_of(HandClock())
     model = {b"%d" % number for number in range(20)}
@@ -59,7 +59,7 @@ def test_memory_says_what_the_disk_does_after_any_writes() -> None:
         assert count_of(store, b"k") == len(model)
 
 
-def test_what_became_another_type_is_not_shown() -> None:
+def test_key_of_another_type_is_a_cache_miss() -> None:
     store = store_of(HandClock())
     add(store, b"k", typed.HASH, {b"a": b"1"})
     read(store, b"k")
@@ -68,16 +68,16 @@ def test_what_became_another_type_is_not_shown() -> None:
     assert count_of(store, b"k") is None
 
 
-def test_one_that_is_larger_than_the_cache_is_read() -> None:
+def test_collection_larger_than_the_cache_can_be_read() -> None:
     store = store_of(HandClock(), collections_bytes_max=20_000)
     add(store, b"small", typed.HASH, {b"a": b"1"})
     read(store, b"small")
     add(store, b"big", typed.HASH, {b"%d" % number: bytes(200) for number in range(200)})
-    assert read(store, b"big").get(named(store, b"big").digest).collection.values() == [bytes(200)] * 200
+    assert read(store, b"big").get(hashed_key(store, b"big").digest).collection.values() == [bytes(200)] * 200
     assert count_of(store, b"big") == 200
 
 
-def test_those_asked_for_longest_ago_make_room() -> None:
+def test_least_recently_used_collections_are_evicted() -> None:
     store = store_of(HandClock(), collections_bytes_max=20_000)
     for number in range(8):
         add(store, b"k%d" % number, typed.HASH, {b"a": bytes(4000)})
@@ -88,7 +88,7 @@ def test_those_asked_for_longest_ago_make_room() -> None:
     assert 1 < len(store.observer) < 8
 
 
-def test_a_new_collection_stays_although_all_others_were_asked_for_again() -> None:
+def test_a_new_collection_stays_although_all_others_were_used_again() -> None:
     store = store_of(HandClock(), collections_bytes_max=20_000)
     for number in range(8):
         for older in range(number):
@@ -99,8 +99,8 @@ def test_a_new_collection_stays_although_all_others_were_asked_for_again() -> No
         assert store.observer.bytes_used <= 20_000
 
 
-class Spoilt(MemoryEngine):
-    """Has a record that cannot be read."""
+class CorruptEngine(MemoryEngine):
+    """An engine with one unreadable record."""
 
     spoilt = b""
 
@@ -109,20 +109,20 @@ class Spoilt(MemoryEngine):
         return [entry._replace(value=None) if entry.digest == self.spoilt else entry for entry in found]
 
 
-def test_collection_with_an_unreadable_element_is_not_taken_for_whole() -> None:
-    """Its count would be wrong, and nobody would hear of the loss."""
-    engine = Spoilt()
+def test_collection_with_an_unreadable_element_is_not_cached_as_complete() -> None:
+    """Its count would be wrong, and the loss would go unreported."""
+    engine = CorruptEngine()
     store = store_of(HandClock(), engine=engine)
     store.trees = Trees(0)
     add(store, b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
     engine.spoilt = record_of(store, b"k", bytes((typed.HASH,)) + b"a").digest
-    *_, (last, _) = store.observer.read(named(store, b"k"), typed.HASH, 0)
+    *_, (last, _) = store.observer.read(hashed_key(store, b"k"), typed.HASH, 0)
     assert not last.is_whole
     assert count_of(store, b"k") is None
     assert set(store.trees.unreadable) == {engine.spoilt}
 
 
-def test_element_that_is_given_back_is_gone_from_memory() -> None:
+def test_element_removed_from_the_replica_leaves_the_cache() -> None:
     store = store_of(HandClock())
     add(store, b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
     read(store, b"k")
@@ -142,7 +142,7 @@ def test_a_collection_does_not_keep_its_node_alive() -> None:
 def begin_load(store: Store) -> Any:
     """Store a hash of several pages, and load only the first ones."""
     add(store, b"k", typed.HASH, {b"%d" % number: b"v" for number in range(2500)})
-    steps = store.observer.read(named(store, b"k"), typed.HASH, 0)
+    steps = store.observer.read(hashed_key(store, b"k"), typed.HASH, 0)
     next(steps)
     return steps
 
@@ -175,13 +175,13 @@ def test_a_replaced_load_that_fails_does_not_evict_its_successor() -> None:
 
 def test_failed_loads_do_not_accumulate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collection_cache, "_FAILED_MAX", 2)
-    engine = Spoilt()
+    engine = CorruptEngine()
     store = store_of(HandClock(), engine=engine)
     failed = {}
     for key in (b"a", b"b", b"c"):
         add(store, key, typed.HASH, {b"spoilt": b"1"})
         engine.spoilt = record_of(store, key, bytes((typed.HASH,)) + b"spoilt").digest
-        *_, (failed[key], _) = store.observer.read(named(store, key), typed.HASH, 0)
+        *_, (failed[key], _) = store.observer.read(hashed_key(store, key), typed.HASH, 0)
 
     def are_updated(field: bytes) -> list[bool]:
         for key in failed:

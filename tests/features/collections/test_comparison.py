@@ -1,4 +1,5 @@
-"""Two nodes that ask each other whether they show the same of a collection: two stores, and a wire."""
+"""Two replicas check whether they have the same contents of a collection. The tests use two stores and a fake
+link."""
 
 from __future__ import annotations
 
@@ -25,7 +26,7 @@ from tests.node.store import BUCKET, add, record_of, store_of
 
 
 class Wire(Peers):
-    """One node's end: what it sends reaches ``other`` in the next turn, as ``distort`` makes it."""
+    """One node's end of the link. Messages pass through ``distort`` and reach ``other`` in the next turn."""
 
     def __init__(self, name: str) -> None:
         self.name = NodeId(name)
@@ -55,7 +56,7 @@ class Wire(Peers):
 
 
 class Pair:
-    """Two nodes with the same hash of two fields, in the memory of both."""
+    """Two nodes that both have the same hash of two fields in their collection caches."""
 
     def __init__(self) -> None:
         self.wires = Wire("here"), Wire("there")
@@ -77,7 +78,7 @@ class Pair:
         return HashedKey.of(self.nodes[0].buckets.get(BUCKET), b"k")
 
     def copy(self, source: int, target: int) -> None:
-        """Bring all that one node has to the other one."""
+        """Merge all records of one node into the other."""
         entries = self.nodes[source].engine.scan(b"", b"\xff" * 16, 100)
         self.nodes[target].merge_items(
             [(entry.digest, entry.name, entry.value) for entry in entries if entry.value]
@@ -89,7 +90,7 @@ class Pair:
         return found
 
     def begin(self, count: int = 1, need: int = 1) -> list[asyncio.Future[bool | None]]:
-        """Let the first node compare with the second one, several times together."""
+        """Start ``count`` concurrent comparisons of the first node with the second."""
         ends = [asyncio.get_running_loop().create_future() for _ in range(count)]
         whole = self.key.digest, typed.HASH, 0
 
@@ -103,16 +104,16 @@ class Pair:
         return ends
 
     async def ask(self, need: int = 1) -> bool:
-        """Does the first node know all that the second one does?"""
+        """Whether the first node has all writes that the second one has."""
         (end,) = self.begin(need=need)
         await asyncio.wait([end], timeout=1)
         self.comparisons[0].on_tick(1 << 62)
         return end.result() is not None
 
 
-def tell(story: Callable[[Pair], Coroutine[Any, Any, None]]) -> None:
+def run_scenario(scenario: Callable[[Pair], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
-        await story(Pair())
+        await scenario(Pair())
 
     run(main())
 
@@ -122,16 +123,16 @@ def fields(node: Store) -> set[bytes]:
     return {element[1:] for element in elements if record_of(node, b"k", element).exists}
 
 
-def test_equal_collections_cost_one_message_each_way_for_all_who_ask() -> None:
+def test_concurrent_comparisons_of_equal_collections_share_one_round_trip() -> None:
     async def scenario(pair: Pair) -> None:
         assert await asyncio.gather(*pair.begin(50)) == [True] * 50
         assert (pair.wires[0].sent, pair.wires[1].sent) == (1, 1)
         assert not await pair.ask(need=2)
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_news_of_the_other_node_come_with_its_answer() -> None:
+def test_the_reply_carries_the_writes_that_only_the_other_node_has() -> None:
     async def scenario(pair: Pair) -> None:
         assert await pair.ask()
         add(pair.nodes[1], b"k", typed.HASH, {b"c": b"3"})
@@ -139,11 +140,12 @@ def test_news_of_the_other_node_come_with_its_answer() -> None:
         assert fields(pair.nodes[0]) == {b"a", b"b", b"c"}
         assert len(pair.kept(0).collection) == 3
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_other_node_that_lacks_something_for_long_is_looked_at() -> None:
-    """Once it may be a write on its way; the closer look then mends it."""
+def test_second_comparison_fails_if_the_other_node_still_lacks_a_write() -> None:
+    """The first time, the write may still be in flight. After the second, a comparison by parts repairs
+    it."""
 
     async def scenario(pair: Pair) -> None:
         assert await pair.ask()
@@ -152,19 +154,19 @@ def test_other_node_that_lacks_something_for_long_is_looked_at() -> None:
         pair.copy(0, 1)
         assert await pair.ask()
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
     "answer", [None, b"", b"\x91\x90", b"\x91\x91\x94\x02\x01\x01\x91\x93\xc4\x00\xc4\x00\xc4\x00"]
 )
-def test_silence_and_nonsense_are_no_agreement(answer: bytes | None) -> None:
+def test_missing_or_malformed_reply_does_not_count_as_agreement(answer: bytes | None) -> None:
     async def scenario(pair: Pair) -> None:
         pair.wires[1].distort = lambda payload: answer
         assert not await pair.ask()
         assert fields(pair.nodes[0]) == {b"a", b"b"}
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
 def test_broken_link_ends_the_wait_at_once() -> None:
@@ -179,10 +181,10 @@ def test_broken_link_ends_the_wait_at_once() -> None:
         assert not await asked
         assert asyncio.get_running_loop().time() == began
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_malformed_questions_get_no_answer_and_harm_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_malformed_request_is_logged_and_not_answered(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(pair: Pair) -> None:
         handler = pair.wires[1].handlers[int(Kind.NEWS)]
         handler([(NodeId("bad"), Frame(Kind.NEWS, 1, b"\xc1"))])
@@ -190,12 +192,12 @@ def test_malformed_questions_get_no_answer_and_harm_nobody(caplog: pytest.LogCap
         assert "node bad sent a malformed request" in caplog.text
         assert await pair.ask()
 
-    tell(scenario)
+    run_scenario(scenario)
 
 
-def test_element_of_another_key_is_none_of_this_one() -> None:
+def test_is_element_rejects_another_key_and_a_wrong_digest() -> None:
     key, element = digest.address_name(BUCKET, b"k"), digest.address_name(BUCKET, b"k") + b"\x02a"
-    place = digest.name_digest(element)
-    assert is_element(key, place, element, None)
-    assert not is_element(digest.address_name(BUCKET, b"j"), place, element, None)
-    assert not is_element(key, place, element + b"b", None)
+    element_digest = digest.name_digest(element)
+    assert is_element(key, element_digest, element, None)
+    assert not is_element(digest.address_name(BUCKET, b"j"), element_digest, element, None)
+    assert not is_element(key, element_digest, element + b"b", None)

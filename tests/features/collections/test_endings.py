@@ -1,4 +1,4 @@
-"""The end of counters and collections: what is kept alive stays, and what has ended stays gone."""
+"""Expiry and deletion of counters and collections: renewed keys stay, and ended ones never reappear."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def wait_for_can_stop(nodes: Nodes, name: str) -> None:
     raise AssertionError(f"{name} may never stop")
 
 
-# Keys that are kept alive.
+# Keys whose TTL is renewed.
 
 RENEWALS: list[Words] = [
     *(["EXPIRE", key, 4] for key in (*ADDS, "counter", "based", "string")),
@@ -91,7 +91,7 @@ async def check_sessions(caller: Caller) -> None:
 
 
 async def keep_alive(nodes: Nodes, names: list[str]) -> None:
-    """Renew the sessions each second, at the first of some nodes."""
+    """Renew the sessions every second, at the node that is currently first in ``names``."""
     while True:
         caller = nodes.caller(names[0])
         await caller.send(*RENEWALS)
@@ -124,7 +124,7 @@ async def rolling_restart(how: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["stop", "kill", "cut"])
-def test_keys_that_are_kept_alive_lose_nothing_while_each_node_is_away_in_turn(how: str) -> None:
+def test_renewed_keys_lose_nothing_while_each_node_is_down_in_turn(how: str) -> None:
     run(rolling_restart(how))
 
 
@@ -153,7 +153,7 @@ def test_a_replica_with_an_outdated_expiry_coordinates_writes() -> None:
     run(scenario())
 
 
-def test_expired_elements_go_once_a_majority_has_confirmed_the_expiry() -> None:
+def test_expired_elements_are_removed_once_a_majority_has_confirmed_the_expiry() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await fill(nodes.caller("n1"), 5)
@@ -169,7 +169,7 @@ def test_expired_elements_go_once_a_majority_has_confirmed_the_expiry() -> None:
     run(scenario())
 
 
-def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_another_node_may_stop() -> None:
+def test_a_replica_that_removed_a_live_collection_refetches_it_before_a_peer_may_stop() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
@@ -189,7 +189,7 @@ def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_anothe
     run(scenario())
 
 
-def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
+def test_a_replica_with_an_outdated_expiry_keeps_its_elements_in_anti_entropy() -> None:
     """An exchange must not leave out elements that may only seem to have expired."""
 
     async def scenario() -> None:
@@ -205,7 +205,7 @@ def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
     run(scenario())
 
 
-# Stamps that lie after the expiry.
+# Timestamps that are later than the expiry.
 
 
 async def fast_clock(is_expiry_first: bool, bucket: str = "plain") -> None:
@@ -236,11 +236,13 @@ async def fast_clock(is_expiry_first: bool, bucket: str = "plain") -> None:
 
 @pytest.mark.parametrize("bucket", ["plain", "exact"])
 @pytest.mark.parametrize("is_expiry_first", [False, True])
-def test_an_expiry_ends_what_a_fast_clock_has_stamped_after_it(bucket: str, *, is_expiry_first: bool) -> None:
+def test_an_expiry_ends_elements_that_a_fast_clock_has_timestamped_later(
+    bucket: str, *, is_expiry_first: bool
+) -> None:
     run(fast_clock(is_expiry_first, bucket))
 
 
-def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_it() -> None:
+def test_a_bucket_ttl_ends_elements_that_a_fast_clock_has_timestamped_later() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=100))
@@ -258,7 +260,7 @@ def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_i
     run(scenario())
 
 
-def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() -> None:
+def test_an_expiry_ends_an_element_of_a_fast_clock_under_a_raised_offset_limit() -> None:
     async def scenario() -> None:
         async with Cluster(3, limits={"clock_offset_max_ms": 5000}) as nodes:
             (key,) = nodes.keys_of(["n1"])
@@ -276,7 +278,7 @@ def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() 
     run(scenario())
 
 
-# Elements beside a delete.
+# Elements written concurrently with a delete.
 
 
 @pytest.mark.parametrize("size", [3, 3000])
@@ -296,7 +298,7 @@ def test_a_delete_ends_an_acknowledged_element_of_a_fast_clock_that_its_coordina
     run(scenario())
 
 
-async def add_beside_delete(kind: str, end: str, look: str) -> None:
+async def add_during_delete(kind: str, end: str, look: str) -> None:
     async with serving(3, "plain") as nodes:
         keys = [key.decode() for key in nodes.keys_of(["n1"], 6)]
         callers = [nodes.caller(name) for name in nodes.names]
@@ -317,17 +319,17 @@ async def add_beside_delete(kind: str, end: str, look: str) -> None:
         await nodes.collect(0.25)
         for caller in callers:
             found = await done(caller, [[LENGTHS[kind], key] for key in gone])
-            assert found == [1 - at % 2 for at in range(len(gone))]
+            assert found == [1 - index % 2 for index in range(len(gone))]
 
 
 @pytest.mark.parametrize(
     ("kind", "end", "look"),
     [*((kind, "DEL", "DEL") for kind in ADDS), ("hash", "DEL", "EXISTS"), ("set", "EXPIRE", "SCARD")],
 )
-def test_an_element_that_a_client_has_missed_after_a_delete_never_comes_back(
+def test_an_element_that_a_read_has_missed_after_a_delete_never_reappears(
     kind: str, end: str, look: str
 ) -> None:
-    run(add_beside_delete(kind, end, look))
+    run(add_during_delete(kind, end, look))
 
 
 @pytest.mark.parametrize("end", [["DEL"], ["PEXPIRE", 0], ["PEXPIRE", 1]])
@@ -349,8 +351,8 @@ def test_a_delete_ends_an_earlier_element_that_its_coordinator_lacks(end: list[A
     run(scenario())
 
 
-def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delete() -> None:
-    """The search at the merge gives up, and the removal of the hidden elements finds the element."""
+def test_a_large_collection_is_revived_by_an_element_newer_than_its_delete() -> None:
+    """The search at merge time gives up, so the job that removes hidden elements finds the element."""
 
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
@@ -371,7 +373,7 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
     run(scenario())
 
 
-def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() -> None:
+def test_the_elements_of_a_losing_type_do_not_reappear_when_that_type_is_reused() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
@@ -388,7 +390,7 @@ def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() 
     run(scenario())
 
 
-def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
+def test_a_delete_across_a_network_partition_leaves_no_element_hidden() -> None:
     """The newer element shows once the hints are delivered, so the next DEL removes it."""
 
     async def scenario() -> None:
@@ -410,7 +412,7 @@ def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
     run(scenario())
 
 
-def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_bucket() -> None:
+def test_an_element_that_is_newer_than_a_delete_gets_the_ttl_of_its_bucket() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(
@@ -439,7 +441,7 @@ def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_buck
     "trim", [["ZREMRANGEBYSCORE", "-inf", 5000], ["ZREMRANGEBYRANK", 0, 1999], ["ZREMRANGEBYLEX", "-", "(t"]]
 )
 @pytest.mark.parametrize("is_healed", [False, True])
-def test_a_long_trim_leaves_what_the_other_side_of_a_split_has_added(
+def test_a_long_trim_keeps_what_the_other_side_of_a_network_partition_has_added(
     trim: list[Any], *, is_healed: bool
 ) -> None:
     async def scenario() -> None:
@@ -467,16 +469,16 @@ def test_a_long_trim_leaves_what_the_other_side_of_a_split_has_added(
 # Planted bugs.
 
 
-def test_a_removal_without_confirmation_is_noticed() -> None:
+def test_a_removal_without_confirmation_is_detected() -> None:
     with endings.an_outdated_expiry_removes_elements(), pytest.raises(AssertionError):
         run(rolling_restart("stop"))
 
 
-def test_an_expiry_that_goes_by_stamps_is_noticed() -> None:
+def test_an_expiry_that_ends_only_older_timestamps_is_detected() -> None:
     with endings.an_expiry_ends_only_older_stamps(), pytest.raises(AssertionError):
         run(fast_clock(is_expiry_first=False))
 
 
-def test_an_element_that_waits_for_its_key_is_noticed() -> None:
+def test_a_hidden_element_that_waits_for_its_key_is_detected() -> None:
     with endings.a_hidden_element_waits_for_its_key(), pytest.raises(AssertionError):
-        run(add_beside_delete("hash", "DEL", "DEL"))
+        run(add_during_delete("hash", "DEL", "DEL"))

@@ -40,13 +40,13 @@ def test_half_of_the_primaries_confirm_nothing():
 
 @pytest.mark.parametrize("live", [3, 4])
 def test_all_live_primaries_must_answer(live):
-    asked = Confirmation(live)
-    asked.on_refusal(Unavailable("overloaded"))
-    assert (asked.options.r, asked.options.pr, asked.outcomes) == (live, live, [False])
+    confirmation = Confirmation(live)
+    confirmation.on_refusal(Unavailable("overloaded"))
+    assert (confirmation.options.r, confirmation.options.pr, confirmation.outcomes) == (live, live, [False])
 
 
 @pytest.mark.parametrize(
-    ("errors", "place", "newer", "is_confirmed"),
+    ("errors", "routing", "newer", "is_confirmed"),
     [
         ([], None, [], True),
         ([], None, [head(20, HOUR)], True),
@@ -56,7 +56,9 @@ def test_all_live_primaries_must_answer(live):
     ],
     ids=["same", "later expiry", "refused merge", "error", "unread"],
 )
-def test_an_answer_counts_once_it_is_merged(errors, place, newer, is_confirmed):
-    asked = Confirmation(3)
-    asked.on_read(SimpleNamespace(batch=SimpleNamespace(errors=errors, routing=[place])), {0: set_of(*newer)})
-    assert (asked.outcomes, asked.node.values()[1:]) == ([is_confirmed], newer * is_confirmed)
+def test_an_answer_counts_once_it_is_merged(errors, routing, newer, is_confirmed):
+    confirmation = Confirmation(3)
+    confirmation.on_read(
+        SimpleNamespace(batch=SimpleNamespace(errors=errors, routing=[routing])), {0: set_of(*newer)}
+    )
+    assert (confirmation.outcomes, confirmation.node.values()[1:]) == ([is_confirmed], newer * is_confirmed)

@@ -23,8 +23,8 @@ def add(stored: bytes, actor: int, ms: int, amount: int) -> bytes:
     return typed.increment(stored, cleared_at, actor, ms << 16, amount * amounts.UNIT)
 
 
-def expire(stored: bytes, actor: int, ms: int, when: int, forgotten_ms: int = 0) -> bytes:
-    return with_expiry(stored, typed.look(stored, 0, ms, True), actor, ms << 16, when, forgotten_ms << 16)
+def expire(stored: bytes, actor: int, ms: int, when: int, purged_ms: int = 0) -> bytes:
+    return with_expiry(stored, typed.look(stored, 0, ms, True), actor, ms << 16, when, purged_ms << 16)
 
 
 def reduced(stored: bytes, ms: int, proven_ms: int = 0) -> bytes:
@@ -32,10 +32,14 @@ def reduced(stored: bytes, ms: int, proven_ms: int = 0) -> bytes:
     return prune_field(stored, *versions.decode(stored), cleared_at=0, now_ms=ms, **ages)
 
 
-def shown(left: bytes, right: bytes, ms: int, floor_ms: int = 0) -> tuple[bytes | None, int]:
+def shown(left: bytes, right: bytes, ms: int, flushed_ms: int = 0) -> tuple[bytes | None, int]:
     """The value and the expiry of a merge. They are the same if any of the three sets was reduced."""
     merges = [versions.merge(a, b) for a in (left, reduced(left, ms)) for b in (right, reduced(right, ms))]
-    views = [typed.look(one, floor_ms << 16, ms, True) for it in merges for one in (it, reduced(it, ms))]
+    views = [
+        typed.look(encoded, flushed_ms << 16, ms, True)
+        for merged in merges
+        for encoded in (merged, reduced(merged, ms))
+    ]
     (found,) = {(amounts.visible_value(view), view.expires_at_ms) for view in views}
     return found
 
@@ -56,7 +60,7 @@ def test_a_concurrent_write_or_delete_wins(five: bytes, ms: int) -> None:
     for now_ms in (30, 60):
         assert shown(expiring, put(five, B, ms, b"new"), now_ms) == (b"new", -1)
         assert shown(expiring, delete(five, B, ms), now_ms) == GONE
-        assert shown(expiring, five, now_ms, floor_ms=ms) == GONE
+        assert shown(expiring, five, now_ms, flushed_ms=ms) == GONE
     assert shown(expiring, add(delete(five, B, ms), B, 30, 1), 40) == (b"1", -1)
 
 
@@ -90,10 +94,10 @@ def test_no_older_value_comes_back(five: bytes) -> None:
             assert shown(expire(add(known, A, 61, 1), A, 62, 90), expiring, 70) == (b"1", 90)
 
 
-def test_a_forgotten_tombstone_does_not_end_the_value_that_has_survived_it() -> None:
+def test_a_purged_tombstone_does_not_end_the_value_that_has_survived_it() -> None:
     value = put(b"", A, 10, b"5")
     remembered = versions.merge(value, delete(b"", B, 15))
-    assert shown(expire(value, A, 30, 90, forgotten_ms=20), remembered, 40) == (b"5", 90)
+    assert shown(expire(value, A, 30, 90, purged_ms=20), remembered, 40) == (b"5", 90)
 
 
 def test_a_field_that_always_had_an_expiry_leaves_nothing() -> None:

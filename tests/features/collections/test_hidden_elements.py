@@ -73,7 +73,7 @@ def test_the_elements_of_a_flushed_key_are_left_to_the_full_scan(node):
     assert node.fields()
 
 
-def test_the_latest_large_live_collections_are_not_read_again_for_the_same_bottom(node, monkeypatch):
+def test_recent_large_live_collections_are_not_reread_for_the_same_clear_timestamp(node, monkeypatch):
     monkeypatch.setattr(hidden_elements, "_REMEMBERED_MAX", 2)
     a, b, c = (
         node.plant(head(30, flushed_at=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c")
@@ -83,7 +83,7 @@ def test_the_latest_large_live_collections_are_not_read_again_for_the_same_botto
     assert [clear(node, key) for key in (a, c, a, b)] == [3, 3, 1, 3]
 
 
-def test_a_bottom_that_rises_during_a_pass_is_applied_to_the_earlier_pages(node):
+def test_a_clear_timestamp_that_rises_during_a_pass_applies_to_earlier_pages(node):
     key = node.plant(head(30, flushed_at=20), fields=[string(40)] * 4)
     node.hidden.add(key, node.bucket, 0)
     node.hidden.step(NOW)
