@@ -1,4 +1,4 @@
-"""What Python takes for a list, bytes or a mapping although nobody means it."""
+"""Arguments that Python would silently accept as a list, bytes or a mapping are rejected."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ RING = Ring.from_nodes(["node1", "node2"])
 
 
 @pytest.mark.parametrize("one", ["node1", b"node1", bytearray(b"n"), memoryview(b"n"), "", None, 3])
-def test_one_thing_is_no_list(one):
+def test_a_single_value_is_not_accepted_as_a_list(one):
     with pytest.raises(InvalidRequest, match=r"^names must be a list, not \w+$"):
         several(one, "names")
 
 
 @pytest.mark.parametrize("many", [[], ["a"], ("a",), {"a"}, {"a": 1}, iter("ab")])
-def test_lists_of_every_kind_are_given_back(many):
+def test_iterables_of_every_kind_are_returned_unchanged(many):
     assert several(many, "names") is many
 
 
-def test_mappings_and_bytes_are_told_from_their_likes():
+def test_lookalikes_of_mappings_and_bytes_are_rejected():
     assert by_key({"a": 1}, "values") == {"a": 1}
     for other in (["ab"], "ab", None):
         with pytest.raises(InvalidRequest, match=r"^values must be a dict"):
@@ -60,22 +60,24 @@ def test_mappings_and_bytes_are_told_from_their_likes():
         lambda: decode_context(None, DIGEST, bytes(32)),
     ],
 )
-def test_libraries_take_no_text_and_nothing_for_a_list(call):
-    """Cause: a ring of the letters n, o, d, e and 1; an empty clock for None. Cure: one check for all."""
+def test_libraries_reject_text_and_none_in_place_of_a_list(call):
+    """Regression: "node1" gave a ring of its five characters, and None an empty clock. All share one
+    check."""
     with pytest.raises(InvalidRequest):
         call()
 
 
-def test_host_of_any_name_is_no_mark_of_a_node_without_one():
-    """Nodes without a host are each a machine of its own, whatever others call theirs."""
+def test_no_host_name_collides_with_a_node_without_a_host():
+    """Each node without a host counts as its own machine, whatever the other hosts are called."""
     ring = Ring.from_nodes([Node("a"), Node("b", host="\0a"), Node("c", host="\0a")])
     for number in range(50):
         assert "a" in ring.preference_list(b"%d" % number, 2)
 
 
 @pytest.mark.parametrize("engine", [MemoryEngine, LogEngine, LmdbEngine])
-def test_engines_store_bytes_and_nothing_else(engine, tmp_path):
-    """Cause: bytes(5) is five zeros, and a digest is a list of numbers. Cure: neither is taken."""
+def test_engines_store_only_bytes(engine, tmp_path):
+    """Regression: bytes(5) is five zero bytes, and a digest iterates as a list of numbers. Both are
+    rejected."""
     opened = engine() if engine is MemoryEngine else engine.open(tmp_path / "data")
     try:
         for value in (None, 5, "text"):

@@ -50,17 +50,17 @@ def try_build(tree, **variables):
 
 
 def build(tree, **variables):
-    done = try_build(tree, **variables)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    result = try_build(tree, **variables)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def loaded(tree):
-    """The kinds of file from which the two modules run, and the number in the first."""
+    """The file suffixes from which the two modules are loaded, and the number in the first."""
     imports = "import sadik.one.probe as one, sadik.two.probe as two"
-    done = python(tree, "-B", "-c", f"{imports}; print(one.__file__[-2:], two.__file__[-2:], one.number)")
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
+    result = python(tree, "-B", "-c", f"{imports}; print(one.__file__[-2:], two.__file__[-2:], one.number)")
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
 
 
 @pytest.fixture(scope="module")
@@ -121,7 +121,7 @@ def test_naming_one_module_builds_all(tree):
     assert loaded(tree) == "so so 2"
 
 
-def test_installed_package_needs_no_record(tree, tmp_path):
+def test_installed_package_needs_no_build_record(tree, tmp_path):
     shutil.copytree(tree / "sadik", tmp_path / "site/sadik")
     assert loaded(tmp_path / "site") == "so so 1"
 
@@ -157,7 +157,7 @@ def test_build_removes_compiled_modules_without_a_source(tree):
     ("variables", "message"),
     [({"SADIK_BUILD": "ring,rnig"}, "no such kernel: rnig"), ({"CC": "no-cc"}, "no-cc is not installed")],
 )
-def test_wrong_variable_is_named(tree, variables, message):
+def test_invalid_build_variable_is_reported(tree, variables, message):
     assert message in try_build(tree, **variables).stderr
 
 
@@ -166,13 +166,13 @@ def test_incompatible_pointer_types_fail_the_build_with_any_compiler(tree):
     (tree / "csrc/ring/ring.pyx").write_text(
         'cdef extern from "Python.h":\n    int PyType_Ready(object kind)\nPyType_Ready(int)\n'
     )
-    done = try_build(tree)
-    assert done.returncode
-    assert re.search(r"error: .*incompatible-pointer-types", done.stderr)
+    result = try_build(tree)
+    assert result.returncode
+    assert re.search(r"error: .*incompatible-pointer-types", result.stderr)
 
 
 def test_kernels_are_built_where_processes_are_not_forked(tree):
-    """Each process that translates imports setup.py again on macOS, and on Linux from Python 3.14 on."""
+    """Each Cython worker process imports setup.py again on macOS, and on Linux from Python 3.14 on."""
     for name in ("csrc", "sadik/kernels/native"):
         shutil.rmtree(tree / name)
         shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("*.so"))

@@ -15,7 +15,7 @@ COMPONENTS = [NodeConfig, *(type(getattr(NodeConfig(), f.name)) for f in datacla
 
 
 def test_defaults_build_and_are_frozen():
-    """The defaults fit together, and nobody can change them under a running node."""
+    """The defaults are consistent, and cannot be changed while a node is running."""
     config = build({})
     assert config == NodeConfig(resp=RespConfig(cluster=Address("127.0.0.1", 7382), cluster_is_optional=True))
     with pytest.raises(dataclasses.FrozenInstanceError):
@@ -24,7 +24,7 @@ def test_defaults_build_and_are_frozen():
 
 @pytest.mark.parametrize("name", [n for n, option in SETTINGS.items() if type(option.default) is int])
 def test_numbers_are_checked_at_both_ends(name):
-    """One more than the greatest and one less than the least are refused by name; a bool is no number."""
+    """Values just outside the range are rejected with the option's name; a bool is not a number."""
     option = SETTINGS[name]
     owner = NodeConfig if not option.component else type(getattr(NodeConfig(), option.component))
     for wrong in (option.low - 1, option.high + 1, True, "1", 1.0, None):
@@ -35,7 +35,7 @@ def test_numbers_are_checked_at_both_ends(name):
 
 @pytest.mark.parametrize("component", [c for c in COMPONENTS if issubclass(c, Component)])
 def test_every_number_has_a_unit_or_is_a_count(component):
-    """A limit whose unit is guessed is guessed wrongly."""
+    """An option's name states its unit, so that users do not have to guess it."""
     for option in (o for o in SETTINGS.values() if o.field in component.__dataclass_fields__):
         if option.kind == "bytes":
             assert "bytes" in option.name or option.name.endswith("_rate_max") or option.is_memory
@@ -43,8 +43,8 @@ def test_every_number_has_a_unit_or_is_a_count(component):
             assert option.name.endswith("_ms")
 
 
-def test_every_option_says_what_it_does():
-    """Help is complete: a sentence each, and names that are unique when spelled as flags."""
+def test_every_option_has_help_text():
+    """Each option has a sentence of help, and the names are unique when spelled as flags."""
     for option in SETTINGS.values():
         assert option.help.endswith("."), option.name
         assert option.group
@@ -52,7 +52,7 @@ def test_every_option_says_what_it_does():
 
 
 def test_limits_rise_with_the_value_limit():
-    """One flag makes larger values possible; an explicit smaller limit beside it is an error."""
+    """One flag allows larger values; combining it with an explicit smaller limit is an error."""
     config = build({"value_bytes_max": 100 * MIB})
     assert config.resp.bulk_bytes_max == 100 * MIB
     assert config.resp.request_bytes_max == 101 * MIB
@@ -65,7 +65,7 @@ def test_limits_rise_with_the_value_limit():
         build({"value_bytes_max": 300 * MIB})
 
 
-def test_argument_limit_keeps_within_the_request_limit():
+def test_argument_limit_stays_within_the_request_limit():
     """One flag makes requests smaller; arguments are never limited to less than a value."""
     assert build({}).resp.bulk_bytes_max > build({}).limits.value_bytes_max
     assert build({"resp_request_bytes_max": 20 * MIB}).resp.bulk_bytes_max == 20 * MIB
@@ -75,8 +75,8 @@ def test_argument_limit_keeps_within_the_request_limit():
         build({"resp_request_bytes_max": "20MiB"})
 
 
-def test_signs_of_life_are_sent_within_the_time_out():
-    """Else idle links break and come back for ever. One flag makes a node notice failures sooner."""
+def test_heartbeats_are_sent_within_the_peer_timeout():
+    """Otherwise idle connections would flap forever. One flag makes a node detect failures sooner."""
     assert build({}).peers.heartbeat_interval_ms == 500
     assert build({"peer_timeout_ms": 300}).peers.heartbeat_interval_ms == 75
     assert build({"peer_timeout_ms": 50}).peers.heartbeat_interval_ms == 12
@@ -123,15 +123,15 @@ def test_signs_of_life_are_sent_within_the_time_out():
         ),
     ],
 )
-def test_values_that_cannot_be_meant_are_refused(values, message):
-    """Before any side effect, with the option's name first."""
+def test_invalid_values_are_refused(values, message):
+    """The error comes before any side effect, and names the option."""
     with pytest.raises(InvalidRequest) as caught:
         build(values)
     assert str(caught.value).startswith(message)
 
 
-def test_listener_of_ipv6_leaves_its_port_to_one_of_ipv4() -> None:
-    """Two listeners of one node may share a port by their addresses."""
+def test_ipv6_listener_is_v6_only_if_an_ipv4_listener_shares_its_port() -> None:
+    """Two listeners of one node may share a port if their addresses differ."""
     shared = Address("::", 7379)
     for other, expected in (("0.0.0.0", True), ("127.0.0.1", True), ("::1", False)):
         config = build({"resp": shared, "http": Address(other, 7379), "insecure": True})
@@ -147,8 +147,8 @@ def test_listener_of_ipv6_leaves_its_port_to_one_of_ipv4() -> None:
         ({"tls_clients": "require"}, "without a certificate: set --tls-cert"),
     ],
 )
-def test_half_of_tls_is_refused(options, message):
-    """A node that takes it for none of TLS would speak in the clear."""
+def test_incomplete_tls_settings_are_refused(options, message):
+    """A node that treated them as no TLS would send plaintext."""
     with pytest.raises(InvalidRequest, match=message):
         build(options)
     assert build({"tls_cert": "node.pem", "tls_ca": "ca.pem"}).tls.clients == "no"
@@ -158,8 +158,8 @@ def test_half_of_tls_is_refused(options, message):
     "host", ["0.0.0.0", "::", "10.0.0.1", "example.org", "127.0.0.1.example.org", "::ffff:10.0.0.1"]
 )
 @pytest.mark.parametrize("listener", ["resp", "http", "peer"])
-def test_open_address_needs_a_secret_or_insecure(host, listener):
-    """Nothing but loopback is bound without credentials, by accident least of all."""
+def test_non_loopback_address_needs_a_secret_or_insecure(host, listener):
+    """Without credentials a node binds only to loopback, so that it is never exposed by accident."""
     address = {listener: Address(host, 0), "advertise": Address("10.0.0.1", 7381)}
     with pytest.raises(InvalidRequest, match=rf"^{listener} .*no secret is configured"):
         build(address)
@@ -167,8 +167,8 @@ def test_open_address_needs_a_secret_or_insecure(host, listener):
     assert build({**address, "secret_file": b"0123456789abcdef"}).secret
 
 
-def test_old_secret_needs_the_one_that_replaces_it():
-    """Alone it would leave the cluster open."""
+def test_old_secret_requires_a_new_secret():
+    """The old secret alone would leave the cluster unauthenticated."""
     with pytest.raises(InvalidRequest, match="set --secret-file"):
         build({"old_secret_file": b"0123456789abcdef"})
 
@@ -176,7 +176,7 @@ def test_old_secret_needs_the_one_that_replaces_it():
 @pytest.mark.parametrize(
     "host", ["127.0.0.1", "127.9.9.9", "::1", "localhost", "LOCALHOST", "::ffff:127.0.0.1"]
 )
-def test_loopback_needs_nothing(host):
+def test_loopback_needs_no_secret(host):
     assert build({"resp": Address(host, 0)}).resp.listen.is_loopback
 
 
@@ -186,7 +186,7 @@ def test_several_port_zeros_are_not_the_same_address():
     assert build({"resp": zero, "http": zero, "peer": zero}).http == HttpConfig(listen=zero)
 
 
-def test_components_stand_alone():
+def test_component_configs_can_be_built_alone():
     """Tests and studies build one component without the rest."""
     assert StorageConfig(sync="never").sync == "never"
     assert LimitsConfig(value_bytes_max=1).value_bytes_max == 1
@@ -195,12 +195,12 @@ def test_components_stand_alone():
 
 
 @pytest.mark.parametrize("name", ["resp", "http", "peer", "probe"])
-def test_default_cluster_port_gives_way(name):
-    """Programs that know nothing of that port start several nodes on a machine, and may use 7382 for one."""
+def test_default_cluster_port_is_dropped_if_another_listener_is_set(name):
+    """Programs that are unaware of that port start several nodes on a machine, and may use 7382 for one."""
     assert build({name: Address("127.0.0.1", 7379 if name == "resp" else 7382)}).resp.cluster is None
 
 
-def test_cluster_port_that_is_given_is_checked_like_the_others():
+def test_explicit_cluster_port_is_checked_like_the_others():
     assert not build({"resp_cluster": Address("127.0.0.1", 7382)}).resp.cluster_is_optional
     with pytest.raises(InvalidRequest, match="http and resp_cluster cannot both listen"):
         build({"resp_cluster": Address("127.0.0.1", 7380)})

@@ -1,4 +1,4 @@
-"""What people and their programs write as text and JSON, read as they meant it."""
+"""Lenient decoding of text and JSON that users and their programs write."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sadik.errors import InvalidRequest
 
 
 class Document(msgspec.Struct, forbid_unknown_fields=True):
-    """One member of each kind."""
+    """One field of each type."""
 
     text: str | None = None
     number: int | None = None
@@ -23,7 +23,7 @@ class Document(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_files_are_read_as_editors_of_any_system_save_them(encoding: str) -> None:
+def test_files_in_utf8_with_or_without_bom_and_in_utf16_are_read(encoding: str) -> None:
     data = '{"text": "größer"}'.encode(encoding)
     assert text_of(data) == '{"text": "größer"}'
     assert from_json(data, Document) == Document(text="größer")
@@ -40,7 +40,7 @@ def test_files_are_read_as_editors_of_any_system_save_them(encoding: str) -> Non
         ('{"flag": "true"}', Document(flag=True)),
     ],
 )
-def test_quotes_around_numbers_may_be_missing_or_too_many(written: str, meant: Document) -> None:
+def test_missing_or_extra_quotes_around_scalars_are_accepted(written: str, meant: Document) -> None:
     assert from_json(written.encode(), Document) == meant
 
 
@@ -57,15 +57,15 @@ def test_quotes_around_numbers_may_be_missing_or_too_many(written: str, meant: D
         ('{"text": "a"', "it ends too early"),
     ],
 )
-def test_what_is_wrong_is_told_in_words_of_people(written: str, reason: str) -> None:
+def test_errors_are_described_in_plain_language(written: str, reason: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         from_json(written.encode(), Document)
     assert str(caught.value) == reason
 
 
 @given(st.text(), st.lists(st.text(max_size=3), max_size=3))
-def test_text_in_quotes_stays_as_it_is(text: str, names: list[str]) -> None:
-    """Also where another member makes the document be read again."""
+def test_quoted_text_is_never_changed(text: str, names: list[str]) -> None:
+    """Even if another field makes the decoder parse the document a second time."""
     document = {"text": text, "names": names}
     for more in ({}, {"number": "5"}):
         found = from_json(json.dumps(document | more).encode(), Document)

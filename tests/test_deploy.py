@@ -19,12 +19,12 @@ from tests.system.conftest import needs
 
 DEPLOY: Final = Path(__file__).resolve().parent.parent / "docs" / "deploy"
 EXPOSURE_MAX: Final = 20
-"""Tenths of what systemd calls exposure: 10 of 10 is a service without any protection."""
+"""In tenths of systemd's exposure score, in which 10 of 10 is a service without any protection."""
 
 
 @pytest.fixture
 def unit(tmp_path: Path) -> Path:
-    """The unit, with a program that is there."""
+    """The unit, with the path of a program that exists."""
     text = (DEPLOY / "sadik.service").read_text()
     path = tmp_path / "sadik.service"
     path.write_text(text.replace("/opt/sadik/bin/sadik-node", sys.executable))
@@ -33,32 +33,32 @@ def unit(tmp_path: Path) -> Path:
 
 
 @needs("systemd-analyze")
-def test_unit_is_valid_and_closed(unit: Path) -> None:
-    """systemd ignores lines that it does not know, and only says so."""
+def test_unit_is_valid_and_hardened(unit: Path) -> None:
+    """systemd only warns about unknown lines, so the test checks its output too."""
     verified = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(unit)], capture_output=True, text=True, timeout=60
     )
     assert (verified.returncode, "sadik.service:" in verified.stderr) == (0, False), verified.stderr
     command = ["systemd-analyze", "security", "--offline=true", f"--threshold={EXPOSURE_MAX}", str(unit)]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 0, ran.stdout[-500:] + ran.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert result.returncode == 0, result.stdout[-500:] + result.stderr
 
 
 @needs("systemctl")
 def test_unit_starts_at_boot(unit: Path, tmp_path: Path) -> None:
-    """``enable`` refuses a unit that does not say what wants it."""
+    """``enable`` refuses a unit without ``WantedBy``."""
     units = tmp_path / "root/etc/systemd/system"
     units.mkdir(parents=True)
     unit.rename(units / unit.name)
     command = ["systemctl", f"--root={tmp_path / 'root'}", "enable", unit.name]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 0, ran.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert result.returncode == 0, result.stderr
     assert (units / "multi-user.target.wants" / unit.name).is_symlink()
 
 
 @pytest.mark.deep
-def test_service_manager_hears_when_a_node_serves(tmp_path: Path) -> None:
-    """``Type=notify``: what is ordered after the unit finds it answering."""
+def test_service_manager_is_notified_when_a_node_is_ready(tmp_path: Path) -> None:
+    """With ``Type=notify``, units that are ordered after this one find the node serving."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(60)
@@ -109,10 +109,10 @@ def test_kubernetes_knows_every_field() -> None:
         validate.validate(resource, "1.30", strict=True)
 
 
-def test_manifests_fit_together(tmp_path: Path) -> None:
-    """Names that one part uses are those that another one gives, and the node takes its options."""
+def test_manifests_are_consistent(tmp_path: Path) -> None:
+    """Selectors and names match across the resources, and the node accepts its options."""
     services, (budget,), (nodes,) = (
-        [one for one in resources() if one["kind"] == kind]
+        [resource for resource in resources() if resource["kind"] == kind]
         for kind in ("Service", "PodDisruptionBudget", "StatefulSet")
     )
     pod = nodes["spec"]["template"]
@@ -126,7 +126,7 @@ def test_manifests_fit_together(tmp_path: Path) -> None:
     assert paths == [Route.HEALTH.template, Route.HEALTH.template, Route.READY.template]
     (waits_ms,) = re.findall(r"--timeout-ms (\d+)", container["lifecycle"]["preStop"]["exec"]["command"][-1])
     assert int(waits_ms) / 1000 < pod["spec"]["terminationGracePeriodSeconds"]
-    given = {one["name"]: one.get("value", "sadik-0") for one in container["env"]}
+    given = {variable["name"]: variable.get("value", "sadik-0") for variable in container["env"]}
     assert given["SADIK_PROCESSES"] == container["resources"]["requests"]["cpu"]
     for name, text in given.items():
         given[name] = re.sub(r"\$\((\w+)\)", lambda found: given[found[1]], text)

@@ -1,4 +1,4 @@
-"""The example package of the manual works where a reader has it: installed by pip, outside this tree."""
+"""The manual's example package works as a reader has it: installed by pip, outside this tree."""
 
 from __future__ import annotations
 
@@ -46,28 +46,30 @@ def test_installed_package_passes_its_suites_and_runs_real_nodes(tmp_path):
         "-m", "pip", "install", "--no-index", "--no-build-isolation", "--target", site, source, cwd=tmp_path
     )
     shutil.rmtree(source / "sadik_example")
-    for made in (source / "build", *source.glob("*.egg-info")):
-        shutil.rmtree(made)
-    told = python("-m", "pytest", "-v", "-W", "error", cwd=source, path=[site])
-    on_nodes = re.findall(r"test_nodes.py::test_(\w+) PASSED", told)
+    for artifact in (source / "build", *source.glob("*.egg-info")):
+        shutil.rmtree(artifact)
+    output = python("-m", "pytest", "-v", "-W", "error", cwd=source, path=[site])
+    on_nodes = re.findall(r"test_nodes.py::test_(\w+) PASSED", output)
     assert on_nodes == ["engine", "hash", "transport", "placement", "resolver"]
-    assert len(set(re.findall(r"test_suites.py::(\w+)::.* PASSED", told))) == len(GROUPS)
+    assert len(set(re.findall(r"test_suites.py::(\w+)::.* PASSED", output))) == len(GROUPS)
 
 
-def test_package_has_one_part_of_each_kind():
-    points = tomllib.loads((EXAMPLE / "pyproject.toml").read_text())["project"]["entry-points"]
-    assert "phi" in points.pop(parts.POLICIES.group)
-    assert {group: len(names) for group, names in points.items()} == {group.group: 1 for group in GROUPS}
+def test_package_has_one_plugin_of_each_kind():
+    entry_points = tomllib.loads((EXAMPLE / "pyproject.toml").read_text())["project"]["entry-points"]
+    assert "phi" in entry_points.pop(parts.POLICIES.group)
+    assert {group: len(names) for group, names in entry_points.items()} == {
+        group.group: 1 for group in GROUPS
+    }
 
 
 @pytest.mark.parametrize("path", sorted((EXAMPLE / "sadik_example").glob("*.py")), ids=lambda path: path.name)
-def test_part_is_short_and_uses_no_private_name(path):
+def test_plugin_is_short_and_uses_no_private_name(path):
     text = path.read_text()
     assert len(text.splitlines()) < 80
     assert not re.search(r"(\.|import )_(?!_)", text)
 
 
-def test_code_on_the_page_is_that_of_the_package():
+def test_code_on_the_page_matches_the_package():
     """A reader who copies from the page gets what the tests have run."""
     files = [path for path in EXAMPLE.rglob("*") if path.suffix in (".py", ".toml")]
     blocks = re.findall(

@@ -64,9 +64,11 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
 )
 def test_exercise_shows_its_answer(commands: str, answer: str, clone: Path) -> None:
     environment = {"PATH": os.defpath, "PYTHONPATH": str(clone / "site")}
-    done = subprocess.run(["sh", "-ec", commands], cwd=clone, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(answer, done.stdout, re.S), done.stdout
+    result = subprocess.run(
+        ["sh", "-ec", commands], cwd=clone, env=environment, capture_output=True, text=True
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert re.search(answer, result.stdout, re.S), result.stdout
 
 
 @pytest.mark.deep

@@ -20,8 +20,9 @@ README, RESULTS, LONGER = (
 )
 
 
-def figures(page: str, table: str, row: str) -> list[float]:
-    """The numbers in a row of a table. Both are named by the beginning of their first cell."""
+def row_numbers(page: str, table: str, row: str) -> list[float]:
+    """The numbers in a row of a table. The table and the row are identified by a prefix of their first
+    cell."""
     lines = page[page.index(f"\n| {table}") :].partition("\n\n")[0].splitlines()
     cells = next(line for line in lines if line.startswith(f"| {row}")).split("|", 2)[2]
     return [float(text) for text in re.findall(r"\d[\d.]*", cells.replace(",", ""))]
@@ -29,11 +30,11 @@ def figures(page: str, table: str, row: str) -> list[float]:
 
 def test_the_readme_has_the_measured_throughput_of_a_lone_client():
     ratios = [
-        1 / figures(RESULTS, f"{nodes} | time", command)[1]
+        1 / row_numbers(RESULTS, f"{nodes} | time", command)[1]
         for nodes in ("one node", "three nodes")
         for command in ("`GET`", "`SET`")
     ]
-    one_node, *three_nodes = figures(README, "Load", "1 client")
+    one_node, *three_nodes = row_numbers(README, "Load", "1 client")
     assert [one_node, one_node, *three_nodes] == pytest.approx(ratios, abs=0.051)
 
 
@@ -41,13 +42,15 @@ def test_the_readme_has_the_measured_throughput_of_a_lone_client():
 def test_the_readme_has_the_measured_throughput_of_many_clients(row, columns):
     ratios = []
     for nodes in ("one node", "three nodes"):
-        ours, theirs = (figures(RESULTS, f"{nodes}, requests", name) for name in ("Sadik", "Redis 7.0"))
+        ours, theirs = (row_numbers(RESULTS, f"{nodes}, requests", name) for name in ("Sadik", "Redis 7.0"))
         ratios += sorted(ours[column] / theirs[column] for column in columns)
-    assert figures(README, "Load", row) == pytest.approx(ratios, abs=0.051)
+    assert row_numbers(README, "Load", row) == pytest.approx(ratios, abs=0.051)
 
 
 def test_the_readme_has_the_measured_effect_of_a_paused_node():
-    late, failed, their_late, their_failed = map(int, figures(LONGER, "fault | Sadik", "the node is paused"))
+    late, failed, their_late, their_failed = map(
+        int, row_numbers(LONGER, "fault | Sadik", "the node is paused")
+    )
     text = " ".join(README.split())
     assert re.search(rf" {late} of 6,000 requests [^;]*; {failed} of them failed", text)
     assert f" {their_late} took over 50 ms and {their_failed or 'none'} failed" in text
@@ -73,7 +76,7 @@ def test_a_burst_is_repeated_if_the_capacity_has_drifted(monkeypatch, drifted):
     assert overload.steady_burst([], [], 2, 0, 8).share == 0.3
 
 
-def test_a_failure_to_recover_is_not_taken_for_drift(monkeypatch):
+def test_a_failure_to_recover_is_not_mistaken_for_drift(monkeypatch):
     script_bursts(monkeypatch, (0.1, 1), recovery_s=math.inf)
     assert overload.steady_burst([], [], 2, 0, 8).recovery_s == math.inf
 

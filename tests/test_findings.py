@@ -1,4 +1,4 @@
-"""The sentences of docs/study/findings.md hold at a low effort, and the notebook beside it runs."""
+"""The claims of docs/study/findings.md hold at a low effort, and the accompanying notebook runs."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGE = (DOCS / "study" / "findings.md").read_text()
 
 
-def said(words: str) -> list[float]:
-    """The numbers that the page has for each ``#`` of these words. One before ``%`` becomes a share."""
+def stated(words: str) -> list[float]:
+    """Assert that the page has these words, and return the number at each ``#``. Percentages become
+    shares."""
     pattern = re.escape(words).replace(r"\#", r"([\d,.]*\d(?: %)?)")
     found = re.search(pattern, " ".join(PAGE.split()))
     assert found, f"the page no longer says {words!r}"
@@ -51,23 +52,23 @@ def test_page_has_each_command_and_plot():
 def test_vnodes(tmp_path):
     table = measured(findings.VNODES, 0.2, tmp_path)
     default, few = row_of(table, placement="balanced"), row_of(table, placement="copysets", vnodes=4)
-    said("it fills all nodes equally at every cluster size. It also repairs fastest")
+    stated("it fills all nodes equally at every cluster size. It also repairs fastest")
     assert default["fullest"] == 1
     assert default["repair_minutes"] == min(table.column("repair_minutes"))
 
-    least, fullest = said(
+    min_vnodes, fullest = stated(
         "use # vnodes or more,** because the fullest of twelve nodes then holds less than # times the mean"
     )
     tokens = table.select(placement="tokens")
     by_vnodes = dict(zip(tokens.column("vnodes"), tokens.column("fullest"), strict=True))
-    assert max(value for count, value in by_vnodes.items() if count >= least) < fullest
-    said("about twice the mean with one vnode")
+    assert max(value for count, value in by_vnodes.items() if count >= min_vnodes) < fullest
+    stated("about twice the mean with one vnode")
     assert by_vnodes[1] == approx(2, rel=0.15)
 
-    *chances, factor = said("lose keys in # of the cases instead of #, but each loss is # times as large")
+    *chances, factor = stated("lose keys in # of the cases instead of #, but each loss is # times as large")
     assert [few["loss_chance"], default["loss_chance"]] == approx(chances, abs=0.015)
     assert few["loss_size"] / default["loss_size"] == approx(factor, rel=0.1)
-    said("a repair takes about three times as long")
+    stated("a repair takes about three times as long")
     assert few["repair_minutes"] / default["repair_minutes"] == approx(3, rel=0.35)
 
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| (.*) \|$", PAGE.partition("slow links between")[0], re.M)
@@ -81,9 +82,9 @@ def test_vnodes(tmp_path):
 @pytest.mark.deep
 def test_slow_links(tmp_path):
     table = measured(findings.LINKS, 0.4, tmp_path)
-    said("They need only one, no read is stale, and no request fails even at")
-    (near_ms,) = said("both take # ms at any distance")
-    assert said("stay at # ms while the others wait") == [near_ms]
+    stated("They need only one, no read is stale, and no request fails even at")
+    (near_ms,) = stated("both take # ms at any distance")
+    assert stated("stay at # ms while the others wait") == [near_ms]
     for far_ms in (2, 20, 200, 1500):
         for r, w in ((1, 1), (1, 2), (2, 1), (2, 2)):
             row = row_of(table, far_ms=far_ms, r=r, w=w)
@@ -91,7 +92,7 @@ def test_slow_links(tmp_path):
                 assert mean_ms == (approx(near_ms, abs=0.2) if quorum == 1 else approx(far_ms + 1.5, abs=3))
             assert row["failed"] == 0
         assert row["stale"] == 0
-    shares = said("# of the reads are stale at 20 ms, # at 200 ms, and # at 1,500 ms")
+    shares = stated("# of the reads are stale at 20 ms, # at 200 ms, and # at 1,500 ms")
     stale = [row_of(table, far_ms=far_ms, r=1, w=1)["stale"] for far_ms in (20, 200, 1500)]
     assert stale == approx(shares, rel=0.25, abs=0.02)
 
@@ -99,36 +100,36 @@ def test_slow_links(tmp_path):
 @pytest.mark.deep
 def test_staleness(tmp_path):
     table = measured(findings.STALENESS, 0.1, tmp_path)
-    ssd_ms, disk_ms = said("see a write after # ms with SSDs, and after about # ms with spinning")
-    tail_s, far_ms = said("stretches this time to # s, and remote replicas to # ms")
+    ssd_ms, disk_ms = stated("see a write after # ms with SSDs, and after about # ms with spinning")
+    tail_s, far_ms = stated("stretches this time to # s, and remote replicas to # ms")
     ours = [
         row_of(table, model=model, r=1, w=1)["t_visibility_999_ms"]
         for model in ("SSD", "DISK", "YMMR", "WAN")
     ]
     assert ours == approx([ssd_ms, disk_ms, tail_s * 1000, far_ms], rel=0.15)
-    (added_ms,) = said("R = W = 2 adds # ms to the p99.9")
-    one, two = (row_of(table, model="SSD", r=quorum, w=quorum) for quorum in (1, 2))
-    assert [two[name] - one[name] for name in ("read_p999_ms", "write_p999_ms")] == approx(
+    (added_ms,) = stated("R = W = 2 adds # ms to the p99.9")
+    quorum_1, quorum_2 = (row_of(table, model="SSD", r=quorum, w=quorum) for quorum in (1, 2))
+    assert [quorum_2[name] - quorum_1[name] for name in ("read_p999_ms", "write_p999_ms")] == approx(
         [added_ms] * 2, rel=0.1
     )
-    assert two["fresh_at_once"] == 1
+    assert quorum_2["fresh_at_once"] == 1
 
 
 @pytest.mark.torture
 @pytest.mark.timeout(300)
-def test_exactness(tmp_path):
+def test_cost_of_strong_consistency(tmp_path):
     table = measured(findings.EXACT, 0.4, tmp_path)
     writes_ms = [row_of(table, sites=1, bucket=bucket)["write_mean_ms"] for bucket in ("exact", "plain")]
-    assert writes_ms == approx(said("a write takes # ms instead of # ms"), rel=0.25)
-    exact, plain = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))
-    said("takes about twice as long as in an eventually consistent bucket")
+    assert writes_ms == approx(stated("a write takes # ms instead of # ms"), rel=0.25)
+    strong, eventual = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))
+    stated("takes about twice as long as in an eventually consistent bucket")
     for name in ("read_mean_ms", "write_mean_ms"):
-        assert exact[name] / plain[name] == approx(2, rel=0.3)
-    said(
+        assert strong[name] / eventual[name] == approx(2, rel=0.3)
+    stated(
         "every strongly consistent request and no eventually consistent one, but half of its reads are stale"
     )
-    assert (exact["cut_failed"], plain["cut_failed"]) == (1, 0)
-    assert plain["cut_stale"] == approx(0.5, abs=0.15)
+    assert (strong["cut_failed"], eventual["cut_failed"]) == (1, 0)
+    assert eventual["cut_stale"] == approx(0.5, abs=0.15)
 
 
 @pytest.mark.torture
@@ -145,11 +146,11 @@ def test_notebook_runs_in_a_jupyter_kernel_and_its_answer_holds(tmp_path, monkey
         "".join(out.text for out in notebook.cells[-1].outputs)
     )
     assert first_ms > 1.5 * default_ms
-    one, two = (Table(columns, rows).select(r=r) for r in (1, 2))
-    assert one.column("slow_reads") == [0, 0, 0]
-    assert max(two.column("stale")) < 0.02
-    assert one.column("stale")[0] < one.column("stale")[1] < one.column("stale")[2]
-    assert two.column("slow_reads") == [0, 0, 1]
+    with_r1, with_r2 = (Table(columns, rows).select(r=r) for r in (1, 2))
+    assert with_r1.column("slow_reads") == [0, 0, 0]
+    assert max(with_r2.column("stale")) < 0.02
+    assert with_r1.column("stale")[0] < with_r1.column("stale")[1] < with_r1.column("stale")[2]
+    assert with_r2.column("slow_reads") == [0, 0, 1]
 
 
 def rows_below(title: str) -> list[list[str]]:
@@ -159,11 +160,11 @@ def rows_below(title: str) -> list[list[str]]:
 
 def test_the_advice_on_vnodes_agrees_with_the_table_of_cluster_sizes():
     rows = {int(nodes): [*map(number, cells)] for nodes, *cells in rows_below("nodes")}
-    (largest,) = said("repairs fastest up to # nodes")
+    (largest,) = stated("repairs fastest up to # nodes")
     for nodes, (_, _, fullest, *repair_minutes) in rows.items():
         assert fullest == 1
         assert (repair_minutes[-1] == min(repair_minutes)) == (nodes <= largest)
-    nodes, with_many, with_one_coordinator = said("at # nodes these ratios are # and #")
+    nodes, with_many, with_one_coordinator = stated("at # nodes these ratios are # and #")
     assert rows[nodes][:2] == [with_one_coordinator, with_many]
 
 

@@ -1,5 +1,6 @@
-"""Documents, replies and files that people, clients and other programs hand over: whatever they say, they are
-read, or refused by the error that the parser names.
+"""Fuzzing of the parsers of documents, replies and files from users, clients and other programs.
+
+Any input is either parsed, or rejected with one of the parser's documented errors.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ compress = zstandard.ZstdCompressor().compress
 
 
 class Parser(NamedTuple):
-    """Valid inputs, what reads them, and the errors that it may raise."""
+    """Valid inputs, the function that parses them, and the errors that it may raise."""
 
     inputs: Callable[[], Sequence[bytes]]
     read: Callable[[bytes], Any]
@@ -69,7 +70,7 @@ class Parser(NamedTuple):
 
 
 def in_file(read: Callable[[str], Any]) -> Callable[[bytes], Any]:
-    """For what reads a file."""
+    """Adapt a function that reads a path, so that it takes bytes."""
 
     def through(data: bytes) -> Any:
         path = Path(directory().name, "file")
@@ -86,7 +87,7 @@ def directory() -> TemporaryDirectory[str]:
 
 @cache
 def layout() -> bytes:
-    """As a node tells it to clients."""
+    """The layout document that a node sends to clients."""
 
     async def scenario() -> bytes:
         async with Cluster(2) as cluster:
@@ -109,7 +110,7 @@ def read_replies(data: bytes) -> None:
 
 
 def read_context(data: bytes) -> None:
-    """The bytes of a context, which gets the proof that it is the cluster's own."""
+    """Decode fuzzed context bytes, after adding a valid MAC so that they pass authentication."""
     text = to_text(data + mac(data, DIGEST, KEY))
     decode_hint(text)
     entries = decode_context(text, DIGEST, KEY)
@@ -149,7 +150,7 @@ def identity(name: str) -> Identity:
 
 
 def shake_hands(data: bytes) -> None:
-    """Both sides meet these bytes in place of each message that they wait for."""
+    """Both sides receive these bytes in place of each message that they wait for."""
     dialling = OutboundHandshake(identity("a"), (), SystemEntropy(), lane=DATA, wanted="")
     (challenge,) = frames.Reader(1 << 16).feed(
         InboundHandshake(identity("b"), (), SystemEntropy()).challenge()
@@ -166,7 +167,7 @@ def shake_hands(data: bytes) -> None:
                 read(frames.Frame(kind, 0, data))
 
 
-def greetings() -> list[bytes]:
+def handshake_messages() -> list[bytes]:
     dialled = InboundHandshake(identity("b"), (), SystemEntropy())
     dialling = OutboundHandshake(identity("a"), (), SystemEntropy(), lane=DATA, wanted="b")
     (challenge,) = frames.Reader(1 << 16).feed(dialled.challenge())
@@ -176,8 +177,8 @@ def greetings() -> list[bytes]:
     return [challenge.payload, hello.payload, welcome.payload, encode(Refuse(0, "why", "b"))]
 
 
-def turn() -> bytes:
-    """What a node sends at once."""
+def frames_of_one_turn() -> bytes:
+    """The frames that a node sends in one turn of its event loop."""
     return b"".join(frames.encode(Kind.SETS, number, (b"text" * 99,)) for number in range(9))
 
 
@@ -211,13 +212,13 @@ def authority() -> tuple[Files, Files]:
 
 
 def read_certificates(data: bytes) -> None:
-    """As a new file of a node that runs: the old ones stay in use where it does not fit."""
+    """Reload these bytes as a TLS file of a running node. If they are invalid, the old files stay in use."""
     ca, own = authority()
     paths = [own.cert, own.key, ca.cert]
-    place = len(data) % 3
+    index = len(data) % 3
     path = Path(directory().name, "new.pem")
-    path.write_bytes(Path(paths[place]).read_bytes())
-    paths[place] = str(path)
+    path.write_bytes(Path(paths[index]).read_bytes())
+    paths[index] = str(path)
     certificates = Certificates(*paths, "no")
     path.write_bytes(data)
     certificates.refresh()
@@ -235,10 +236,10 @@ SCRIPTS = (
 
 @cache
 def interpreter() -> Interpreter:
-    made = Interpreter("7.0.15", 200, 16 << 20, time.monotonic_ns)
+    instance = Interpreter("7.0.15", 200, 16 << 20, time.monotonic_ns)
     for script in SCRIPTS:
-        assert made.compile(script, script) is None
-    return made
+        assert instance.compile(script, script) is None
+    return instance
 
 
 HOST: Any = SimpleNamespace(
@@ -247,7 +248,7 @@ HOST: Any = SimpleNamespace(
 
 
 def run_scripts(data: bytes) -> None:
-    """With these bytes as an argument, and as a script."""
+    """Use these bytes as a script argument, and as a script."""
     for script in SCRIPTS:
         reply, _ = interpreter().run(script, [], [data], HOST, 3)
         assert encode_reply(reply, 3).endswith(b"\r\n")
@@ -273,10 +274,10 @@ PARSERS = {
         lambda data: VectorClock.decode(data).increment("a").encode(),
         (SadikError,),
     ),
-    "handshake": Parser(greetings, shake_hands, ()),
-    "compressed frames": Parser(lambda: [compress(turn())], uncompress, (ProtocolError,)),
+    "handshake": Parser(handshake_messages, shake_hands, ()),
+    "compressed frames": Parser(lambda: [compress(frames_of_one_turn())], uncompress, (ProtocolError,)),
     "frames in compressed ones": Parser(
-        lambda: [turn()], lambda data: uncompress(compress(data)), (ProtocolError,)
+        lambda: [frames_of_one_turn()], lambda data: uncompress(compress(data)), (ProtocolError,)
     ),
     "hyperloglog": Parser(
         lambda: [
@@ -327,24 +328,26 @@ PARSERS = {
 
 
 @pytest.mark.parametrize("name", sorted(set(PARSERS) - {"certificates"}))
-def test_what_is_nested_too_deeply_is_refused(name: str) -> None:
-    """Also in what is skipped, as later versions may send more."""
+def test_deeply_nested_input_raises_only_documented_errors(name: str) -> None:
+    """Also inside fields that the parser skips, because later versions may send more fields."""
     inputs, read, errors = PARSERS[name]
-    for one in inputs():
-        for at in range(0, len(one) + 1, 1 + len(one) // 20):
+    for valid_input in inputs():
+        for at in range(0, len(valid_input) + 1, 1 + len(valid_input) // 20):
             for opening in (b"[", b'{"a":', b"\x91"):
                 with suppress(*errors):
-                    read(one[:at] + 5000 * opening + one[at:])
+                    read(valid_input[:at] + 5000 * opening + valid_input[at:])
 
 
 @pytest.mark.parametrize("name", PARSERS)
 @hostile.lengths
-def test_it_is_read_or_refused(seconds: int, name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each a share of the time."""
+def test_mutated_input_is_parsed_or_refused(
+    seconds: int, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each parser gets an equal share of the time."""
     inputs, read, errors = PARSERS[name]
     valid = inputs()
-    for one in valid:
-        read(one)
+    for valid_input in valid:
+        read(valid_input)
 
     def case(rng: random.Random) -> None:
         data = hostile.changed(rng, rng.choice(valid), valid)

@@ -7,7 +7,7 @@ import re
 from sadik.ids import MEMBER_PATTERN, PROCESSES_MAX, node_of, process_name, process_number
 
 
-def test_a_name_tells_the_node_and_the_number() -> None:
+def test_a_process_name_encodes_the_node_and_the_process_number() -> None:
     assert [process_name("a.1", number) for number in (1, 2)] == ["a.1", "a.1~2"]
     for number in range(1, PROCESSES_MAX + 1):
         name = process_name("a.1", number)

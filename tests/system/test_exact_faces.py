@@ -1,4 +1,4 @@
-"""An exact bucket on real nodes, through the command line, the Python client and the dashboard."""
+"""A strongly consistent bucket on real nodes, through the CLI, the Python client and the dashboard."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ def sadik(node, *arguments):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """The first node has two processes. The last test stops the other nodes."""
-    with Cluster(tmp_path_factory.mktemp("exact"), 3, options=("--partitions", "16")) as made:
-        made[0].options += ["--processes", "2"]
-        made.start()
-        made.join(made.nodes[1:])
-        assert sadik(made[1], "bucket", "set", "stock", "--consistent") == 0
-        yield made
+    with Cluster(tmp_path_factory.mktemp("exact"), 3, options=("--partitions", "16")) as formed:
+        formed[0].options += ["--processes", "2"]
+        formed.start()
+        formed.join(formed.nodes[1:])
+        assert sadik(formed[1], "bucket", "set", "stock", "--consistent") == 0
+        yield formed
 
 
 def client_of(cluster, bucket="stock"):
     return SyncClient([f"{node.host}:{node.resp_port}" for node in cluster.nodes], bucket=bucket)
 
 
-def test_updates_of_several_threads_all_count(cluster):
+def test_concurrent_updates_from_several_threads_are_all_applied(cluster):
     with client_of(cluster) as client:
 
         def count(_):
@@ -51,7 +51,7 @@ def test_updates_of_several_threads_all_count(cluster):
 
         client.put("step", "1", only="new")
         with ThreadPoolExecutor(4) as threads:
-            numbers = [number for some in threads.map(count, range(4)) for number in some]
+            numbers = [number for thread_results in threads.map(count, range(4)) for number in thread_results]
         assert sorted(numbers) == list(range(1, 41))
         assert client.get("count").value == b"40"
         assert client.session().update("count", lambda old: None) is None
@@ -66,7 +66,7 @@ def test_updates_of_several_threads_all_count(cluster):
         client.update("plain", lambda old: "2")
 
 
-def test_client_makes_its_bucket_exact(cluster):
+def test_client_makes_its_bucket_strongly_consistent(cluster):
     with client_of(cluster, "names") as client:
         assert "consistent" not in client.properties()
         with pytest.raises(InvalidRequest, match="w cannot be combined with consistent"):
@@ -82,12 +82,12 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
     first = cluster[0]
     first.request("PUT", "/v1/kv/stock/apples", body=b"5")
 
-    def owned():
+    def partitions_with_leader():
         nodes = first.document("GET", "/v1/overview")["nodes"]
         return sum(node["report"]["exact"]["owned"] for node in nodes if node["report"])
 
     count = len(first.document("GET", "/v1/buckets")["buckets"])
-    wait_until(lambda: owned() == 16 * count, 30, "each partition has one owner")
+    wait_until(lambda: partitions_with_leader() == 16 * count, 30, "each partition has one owner")
     with Browser(tmp_path) as page:
         page.size(1280, 900)
         page.open(address(first))
@@ -112,10 +112,10 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         cluster[2].kill()
         page.open(address(first, "#/"))
         says(page, "stock has no majority in 16 of 16 partitions.", ".health")
-        words = "no majority in partitions 0, 1, 2, 3, 4, 5, 6, 7 and 8 more"
-        says(page, words, ".verdict")
+        message = "no majority in partitions 0, 1, 2, 3, 4, 5, 6, 7 and 8 more"
+        says(page, message, ".verdict")
         assert page.run(FAINT) == []
-        # The page is loaded anew. A reload could come before the change of the address.
+        # Load the page from scratch, because a reload could run before the URL has changed.
         page.open("about:blank")
         page.open(address(first, "#/keys/stock/apples"))
         says(page, "The partition has no leader.")
@@ -128,4 +128,4 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         ] == []
     capsys.readouterr()
     assert sadik(first, "doctor") == 1
-    assert words in " ".join(capsys.readouterr().out.split())
+    assert message in " ".join(capsys.readouterr().out.split())

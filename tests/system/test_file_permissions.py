@@ -1,4 +1,4 @@
-"""A running node loses access to its files: the doctor warns, and the next start names file and remedy."""
+"""A running node loses access to its files: the doctor warns, and the next start names the file and a fix."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def test_a_file_without_permissions_is_reported_before_and_at_the_next_start(tmp
     node = ClusterNode("n1", tmp_path / "n1", *free_ports(3), options=arguments, wrapper=UNPRIVILEGED).start()
 
     def findings() -> list[str]:
-        troubles = node.document("GET", "/v1/overview")["troubles"]
-        return [one["text"] for one in troubles if "permission" in one["text"]]
+        problems = node.document("GET", "/v1/overview")["troubles"]
+        return [problem["text"] for problem in problems if "permission" in problem["text"]]
 
     try:
         path = wait_until(lambda: min(node.directory.glob(pattern), default=None), 60, "the file exists")

@@ -1,4 +1,4 @@
-"""Real nodes on the hash and the transport of a package."""
+"""Real nodes with a hash function and a transport from a plugin package."""
 
 from __future__ import annotations
 
@@ -30,29 +30,29 @@ with Cluster(options=["--hash", "blake2b"], transport="unix") as cluster:
 
 @pytest.fixture
 def sockets(tmp_path):
-    """A directory with a short path. The example's parts are installed."""
+    """A directory with a short path, for Unix sockets. The example's plugins are installed."""
     with example_parts(tmp_path / "parts"), tempfile.TemporaryDirectory() as directory:
         yield directory
 
 
-def test_cluster_of_a_test_takes_both(sockets):
-    # In a process of its own, because the process that forks the nodes looks for packages once.
-    ended = subprocess.run([sys.executable, "-c", WITH_FAULTS], capture_output=True, text=True, check=False)
-    assert ended.stdout == "b'value'\n", ended.stderr
+def test_testing_cluster_accepts_a_plugin_hash_and_transport(sockets):
+    # Runs in a subprocess, because the process that forks the nodes discovers plugins only once.
+    result = subprocess.run([sys.executable, "-c", WITH_FAULTS], capture_output=True, text=True, check=False)
+    assert result.stdout == "b'value'\n", result.stderr
 
 
-def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
+def test_multi_process_node_joins_and_adopts_the_hash_of_the_cluster(sockets, tmp_path):
     with Cluster(tmp_path / "cluster", 2, options=processes.options(None)) as cluster:
         founder, other = cluster.nodes
         founder.options += ["--hash", "blake2b"]
         founder.start()
-        own = [*other.options, "--peer", f"unix://{sockets}/n2", "--processes", "2"]
-        other.options = [*own, "--hash", "sha256"]
+        base_options = [*other.options, "--peer", f"unix://{sockets}/n2", "--processes", "2"]
+        other.options = [*base_options, "--hash", "sha256"]
         with pytest.raises(
             RuntimeError, match="cannot join with hash 'sha256': the seeds' cluster has hash 'blake2b'"
         ):
             other.start()
-        other.options = own
+        other.options = base_options
         try:
             other.start()
             cluster.join([other])
@@ -62,12 +62,12 @@ def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
                 for number in range(50):
                     client.put(f"key{number}", b"%d" % number)
                 assert other.stop() == 0
-                other.options = [*own, "--hash", "blake3"]
+                other.options = [*base_options, "--hash", "blake3"]
                 with pytest.raises(
                     RuntimeError, match="created with hash 'blake2b'; it cannot be started with"
                 ):
                     other.start()
-                other.options = own
+                other.options = base_options
                 other.start()
                 cluster.wait_ready()
                 assert [client.get(f"key{n}").value for n in range(50)] == [b"%d" % n for n in range(50)]

@@ -52,8 +52,8 @@ def command(node, *arguments, uploads=False):
 
 
 def sadik(node, *arguments):
-    done = subprocess.run(command(node, *arguments), capture_output=True, text=True, timeout=300)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(command(node, *arguments), capture_output=True, text=True, timeout=300)
+    assert result.returncode == 0, result.stderr
 
 
 def write(client, key, kind, numbers):
@@ -92,14 +92,14 @@ def content(client, key):
 
 
 @contextmanager
-def reading(node, least):
-    """Read the sizes of keys all the time. Fails if a key has fewer elements than its old and new state."""
+def reading(node, min_sizes):
+    """Read key sizes continuously. Fails if a key has fewer elements than both its old and its new state."""
     stopped, short = threading.Event(), []
 
     def read():
         with connect(node) as client:
             while not stopped.wait(0.002):
-                key, (kind, size) = random.choice([*least.items()])
+                key, (kind, size) = random.choice([*min_sizes.items()])
                 with suppress(redis.RedisError):
                     if (found := getattr(client, _SIZES[kind])(key)) < size:
                         short.append((key, found))
@@ -114,7 +114,7 @@ def reading(node, least):
     assert short == []
 
 
-class Scene:
+class ImportScenario:
     """A cluster with an old state, and a backup, JSON Lines and an RDB file of a new state."""
 
     def __init__(self, cluster, directory, client):
@@ -147,7 +147,7 @@ class Scene:
         return {key: content(self.client, key) for key in keys}
 
     def reset(self, source):
-        """Bring back the old state. Returns it, and the state after a complete import of a source."""
+        """Restore the old state. Returns it, and the expected state after a complete import of ``source``."""
         self.client.flushdb()
         sadik(self.node, "import", self.directory / "old", "--from-bucket", 0)
         old, new = dict(self.old), dict(self.new)
@@ -190,12 +190,12 @@ class Scene:
 def test_no_key_is_left_truncated_or_absent(tmp_path, points):
     rng, outcomes, took_s = random.Random(points), Counter(), {}
     with Cluster() as cluster, connect(cluster.nodes["n2"]) as client:
-        scene = Scene(cluster, tmp_path, client)
+        scene = ImportScenario(cluster, tmp_path, client)
         for source in ("backup", "new.json", "new.rdb"):
             _, new = scene.reset(source)
-            began = time.monotonic()
+            start_s = time.monotonic()
             assert scene.interrupt(source, None, 300) == 0
-            took_s[source] = time.monotonic() - began
+            took_s[source] = time.monotonic() - start_s
             assert scene.contents(new) == new
             assert client.dbsize() == len(new)
         for point in range(points):
@@ -251,7 +251,7 @@ def test_a_full_node_keeps_its_keys_and_the_dry_run_warns(tmp_path):
         for source in ([tmp_path / "backup", "--from-bucket", 0], [tmp_path / "keys.rdb", "--force"]):
             for options, text in ((["--dry-run"], "--memory-max is 80 MiB"), ([], "the memory is full")):
                 words = command(node, "import", *source, *options)
-                done = subprocess.run(words, capture_output=True, text=True, timeout=120)
-                assert text in done.stderr
-            assert (done.returncode, "nothing was done" in done.stderr) == (1, False)
+                result = subprocess.run(words, capture_output=True, text=True, timeout=120)
+                assert text in result.stderr
+            assert (result.returncode, "nothing was done" in result.stderr) == (1, False)
             assert client.exists(*keys) == len(keys)

@@ -1,12 +1,12 @@
 """kill -9 of a real node under load: every acknowledged write is there after the restart.
 
-Several connections keep pipelines of SET, DEL and GET in flight, each on keys of its own, so the order of a
-key's states is known; now and then all pause and the database is flushed. The smallest segments make the
-node rotate, write snapshots and compact meanwhile. At a random moment the process is killed.
+Several connections keep pipelines of SET, DEL and GET in flight, each on its own keys, so the order of a
+key's states is known. Occasionally all pause, and the database is flushed. Minimal segments make the node
+rotate, write snapshots and compact meanwhile. The process is killed at a random moment.
 
-After the restart each key must be in the state of its last acknowledged write, or of a later one that was on
-its way; nothing may be unreadable or called damaged. The death of a process loses nothing that was handed to
-the operating system, so this holds for ``interval`` as for ``always``.
+After the restart each key must be in the state of its last acknowledged write, or of a later write that was
+in flight. Nothing may be unreadable or reported as corrupt. A process crash loses nothing that was handed to
+the operating system, so this holds for the sync mode ``interval`` as well as for ``always``.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Load:
         }
 
     def run(self, node: ClusterNode, duration_s: float) -> None:
-        """Load the node, and kill it in the middle after ``duration_s``."""
+        """Send load to the node, and kill it with requests in flight after ``duration_s``."""
         connections = [_Connection(self, owner, node.connect()) for owner in range(CONNECTIONS)]
         selector = selectors.DefaultSelector()
         for connection in connections:
@@ -76,7 +76,8 @@ class Load:
         pausing = flushed = False
         while (now := time.monotonic()) < end:
             if now > flush_at:
-                # Everybody waits, before and after it: between connections there is no order to rely on.
+                # All connections drain before and after the flush, because there is no order between
+                # connections.
                 flush_at, pausing, flushed = end, True, False
             if pausing and not any(connection.waiting for connection in connections):
                 if flushed:
@@ -95,7 +96,7 @@ class Load:
         selector.close()
 
     def _flush(self, connection: _Connection) -> None:
-        """FLUSHDB while nothing else is on its way: the next state of every key is None."""
+        """Send FLUSHDB while nothing else is in flight, so the next state of every key is None."""
         for key in self.keys.values():
             key.states.append(None)
         connection.waiting.append([(name, len(key.states) - 1) for name, key in self.keys.items()])
@@ -103,7 +104,7 @@ class Load:
         self.flushes += 1
 
     def check(self, node: ClusterNode) -> None:
-        """Read every key back; what is found is where the next round begins."""
+        """Read and check every key. The values read are the initial states of the next round."""
         with node.connect() as client:
             stream = client.makefile("rb")
             names = list(self.keys)
@@ -114,10 +115,10 @@ class Load:
                 assert line[:1] == b"$", f"{name!r}: {line!r}"
                 found = None if line == b"$-1\r\n" else stream.read(int(line[1:]) + 2)[:-2]
                 key = self.keys[name]
-                may_be = key.states[key.acknowledged :]
-                assert found in may_be, (
+                allowed = key.states[key.acknowledged :]
+                assert found in allowed, (
                     f"{name!r} is {found and found[:20]!r}; of {len(key.states)} states number "
-                    f"{key.acknowledged} was acknowledged: {[state and state[:20] for state in may_be[:3]]}"
+                    f"{key.acknowledged} was acknowledged: {[state and state[:20] for state in allowed[:3]]}"
                 )
                 alive += found is not None
                 self.keys[name] = Key([found])
@@ -142,7 +143,8 @@ class _Connection:
         rng, load = self.load.rng, self.load
         data = []
         for _ in range(DEPTH - len(self.waiting)):
-            # Some keys are written all the time and others hardly ever, so that segments keep a live rest.
+            # Some keys are written all the time and others hardly ever, so that old segments keep some live
+            # records.
             name = b"%d:%d" % (self.owner, int(KEYS_EACH * rng.random() ** 4))
             states = load.keys[name].states
             kind = rng.random()
@@ -164,7 +166,7 @@ class _Connection:
         self.socket.setblocking(False)
 
     def receive(self) -> bool:
-        """Take what has come; False at the end."""
+        """Process the replies that have arrived. Returns False when the connection is closed."""
         try:
             data = self.socket.recv(1 << 16)
         except BlockingIOError:
@@ -181,15 +183,15 @@ class _Connection:
                 if end > len(self.input):
                     break
             self.input = self.input[end:]
-            made = self.waiting.pop(0)
-            self.load.acknowledged += bool(made)
-            for name, index in made:
+            writes = self.waiting.pop(0)
+            self.load.acknowledged += bool(writes)
+            for name, index in writes:
                 key = self.load.keys[name]
                 key.acknowledged = max(key.acknowledged, index)
         return bool(data)
 
     def drain(self) -> None:
-        """After the death: what was sent before it still comes, and counts."""
+        """Read the replies that the node sent before it was killed. They count as acknowledgements."""
         self.socket.setblocking(True)
         while self.receive():
             pass
@@ -203,10 +205,10 @@ def status_of(node: ClusterNode) -> dict[str, int]:
 
 
 def run_rounds(start_node: NodeStarter, mode: str, seed: int, rounds: int) -> Load:
-    """Kill and restart ``rounds`` times on one directory, then stop in order and look once more."""
+    """Kill and restart ``rounds`` times on one directory, then stop gracefully and check once more."""
     load = Load(random.Random(seed))
     node = start_node("--sync", mode, *SMALL)
-    # Once long enough for compaction to be in the middle of its work.
+    # The first round is long enough for compaction to be running.
     load.run(node, 2)
     node.start()
     load.check(node)
@@ -226,7 +228,7 @@ def run_rounds(start_node: NodeStarter, mode: str, seed: int, rounds: int) -> Lo
 
 @pytest.mark.parametrize("mode", ["always", "interval"])
 def test_kill_loses_nothing_acknowledged(start_node: NodeStarter, mode: str) -> None:
-    """Three deaths under load; rotation, snapshots and compaction are under way."""
+    """Three kills under load, during segment rotation, snapshots and compaction."""
     load = run_rounds(start_node, mode, seed=1, rounds=3)
     assert load.acknowledged > 1000
 
@@ -235,7 +237,7 @@ def test_kill_loses_nothing_acknowledged(start_node: NodeStarter, mode: str) -> 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("mode", ["always", "interval"])
 def test_two_hundred_kills(start_node: NodeStarter, mode: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The bar of this promise."""
+    """The full-size test of the durability guarantee."""
     rounds = int(os.environ.get("TEST_KILLS", "200"))
     load = run_rounds(start_node, mode, seed=2, rounds=rounds)
     with capsys.disabled():

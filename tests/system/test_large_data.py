@@ -19,7 +19,7 @@ def log_bytes(node):
 
 
 @pytest.mark.parametrize("keys", [150_000, pytest.param(1_500_000, marks=pytest.mark.torture)])
-def test_a_start_reads_the_data_about_once_although_the_page_cache_holds_a_quarter(tmp_path, keys):
+def test_startup_reads_the_data_about_once_although_the_page_cache_holds_a_quarter(tmp_path, keys):
     with Cluster.form(tmp_path, 2) as cluster:
         first, node = cluster.nodes
         for start in range(0, keys, 500):
@@ -60,7 +60,7 @@ def test_a_thread_fetches_cold_keys(node):
     assert set(node.pipeline([(b"SET", key, key * 4000) for key in keys])) == {b"+OK"}
     expected = node.pipeline([(b"GET", key) for key in keys])
     drop_from_page_cache(node.directory, node.pid)
-    # Until the node's bitmaps expire, it takes the pages for cached.
+    # Until the node's bitmaps expire, it assumes that the pages are still cached.
     ticks = node.metric("sadik_loop_lag_seconds_count")
     wait_until(lambda: node.metric("sadik_loop_lag_seconds_count") > ticks + 45, 30, "two seconds pass")
     before, faults = read_bytes(node.pid), node.metric("sadik_major_page_faults_total")

@@ -18,7 +18,7 @@ from tests.system.cluster_harness import ClusterNode, encode, read_reply
 pytestmark = [pytest.mark.deep, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")]
 
 MIB = 1 << 20
-ROOM_BYTES = 300 * MIB
+HEADROOM_BYTES = 300 * MIB
 OUTPUT, SCRIPT, READ = b"--resp-output-bytes-max", b"--resp-script-bytes-max", b"ask for fewer at once"
 COPIES = "local s, t = string.rep('x', 2^20), {} for i = 1, 5000 do t[i] = s end "
 
@@ -53,8 +53,8 @@ SCRIPTS = {
 }
 
 
-class PatientNode(ClusterNode):
-    """A node whose clients wait long, because a script may use all of its time on a busy machine."""
+class LongTimeoutNode(ClusterNode):
+    """A node with long client timeouts, because a script may use all of its time on a busy machine."""
 
     def connect(self, timeout_s: float = 90.0) -> socket.socket:
         return super().connect(timeout_s)
@@ -63,7 +63,7 @@ class PatientNode(ClusterNode):
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
     options = ["--resp-script-max-ms", "5000", "--resp-script-bytes-max", "16MiB"]
-    node = PatientNode("", tmp_path_factory.mktemp("capped") / "data", options=options).start()
+    node = LongTimeoutNode("", tmp_path_factory.mktemp("capped") / "data", options=options).start()
     try:
         for words in (
             (b"SADD", b"s", bytes(60_000)),
@@ -75,7 +75,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
         ):
             assert not node.command(*words).startswith(b"-")
         status = Path(f"/proc/{node.pid}/status").read_text()
-        cap = int(re.search(r"VmData:\s*(\d+)", status)[1]) * 1024 + ROOM_BYTES
+        cap = int(re.search(r"VmData:\s*(\d+)", status)[1]) * 1024 + HEADROOM_BYTES
         resource.prlimit(node.pid, resource.RLIMIT_DATA, (cap, cap))
         yield node
     finally:
@@ -115,7 +115,7 @@ def test_transaction_of_large_reads_is_refused_whole(node: ClusterNode) -> None:
 
 
 @pytest.mark.parametrize("line", [b"GET k1", b"HGETALL h", b"SRANDMEMBER s -100", b"CLIENT INFO"])
-def test_pipeline_makes_replies_as_the_client_takes_them(node: ClusterNode, line: bytes) -> None:
+def test_pipeline_replies_are_generated_as_the_client_reads_them(node: ClusterNode, line: bytes) -> None:
     with node.connect() as client, client.makefile("rb") as stream:
         client.sendall(encode(b"CLIENT", b"SETNAME", b"n" * MIB))
         assert read_reply(stream) == b"+OK"
@@ -125,7 +125,7 @@ def test_pipeline_makes_replies_as_the_client_takes_them(node: ClusterNode, line
         assert node.command(b"PING") == b"+PONG"
 
 
-def test_slow_log_repeats_no_long_name_without_end(node: ClusterNode) -> None:
+def test_slowlog_reply_that_repeats_a_long_client_name_hits_the_output_limit(node: ClusterNode) -> None:
     lines = b"CLIENT SETNAME " + b"n" * 4 * MIB, b"CONFIG SET slowlog-log-slower-than 0", *[b"PING"] * 128
     replies(node, *lines)
     assert OUTPUT in node.command(b"SLOWLOG", b"GET", b"-1")

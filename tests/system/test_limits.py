@@ -1,4 +1,4 @@
-"""Limits of a real node: each is reached by a client that means no good, while another goes on as before."""
+"""Limits of a real node: a misbehaving client reaches each limit, and other clients are unaffected."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Client:
     def __init__(self, node: ClusterNode, *, receive_bytes: int = 0) -> None:
         self.socket = socket.socket()
         if receive_bytes:
-            # A small window: what the client does not read piles up in the node, not in the kernel.
+            # With a small receive window, unread replies pile up in the node instead of the kernel.
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
         self.socket.settimeout(10)
         self.socket.connect(("127.0.0.1", node.resp_port))
@@ -73,7 +73,7 @@ def connect(node: ClusterNode) -> Iterator[Connect]:
 
 
 @pytest.fixture(scope="module")
-def narrow_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
+def low_limits_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
     """A node whose limits are easily reached, shared by the tests of this file."""
     options = {
         "--resp-connections-max": CONNECTIONS_MAX,
@@ -95,11 +95,11 @@ def narrow_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNod
 
 
 @pytest.fixture
-def node(narrow_node: ClusterNode) -> ClusterNode:
-    """The same node, once it has seen that the clients of the test before are gone: they count too."""
+def node(low_limits_node: ClusterNode) -> ClusterNode:
+    """The shared node, once it has closed the previous test's connections, which count toward the limit."""
 
-    def is_left_alone() -> bool:
-        client = Client(narrow_node)
+    def has_no_other_clients() -> bool:
+        client = Client(low_limits_node)
         try:
             return b"connected_clients:1\r\n" in client(b"INFO", b"clients")
         except ConnectionError:
@@ -107,8 +107,8 @@ def node(narrow_node: ClusterNode) -> ClusterNode:
         finally:
             client.close()
 
-    wait_for(is_left_alone)
-    return narrow_node
+    wait_for(has_no_other_clients)
+    return low_limits_node
 
 
 def metric(node: ClusterNode, name: str) -> float:
@@ -150,10 +150,8 @@ def test_connections_beyond_the_limit_are_refused_with_an_error(node: ClusterNod
     wait_for(served)
 
 
-def test_flood_of_connections_stops_nobody(node: ClusterNode, connect: Connect) -> None:
-    """A thousand connections that come and send at once; each is refused early, and the old client does not
-    wait.
-    """
+def test_flood_of_connections_does_not_block_an_existing_client(node: ClusterNode, connect: Connect) -> None:
+    """A thousand connections send as soon as they connect. Those beyond the limit are refused early."""
     old = connect()
     slowest = 0.0
     for _ in range(20):
@@ -162,9 +160,9 @@ def test_flood_of_connections_stops_nobody(node: ClusterNode, connect: Connect) 
             client = socket.create_connection(("127.0.0.1", node.resp_port), timeout=10)
             client.send(b"PING\r\n")
             flood.append(client)
-        began = time.monotonic()
+        start_s = time.monotonic()
         assert old(b"SET", b"k", b"v") == b"+OK"
-        slowest = max(slowest, time.monotonic() - began)
+        slowest = max(slowest, time.monotonic() - start_s)
         for client in flood:
             client.close()
     assert slowest < 1
@@ -207,7 +205,7 @@ def test_request_beyond_a_limit_ends_its_connection_with_a_reason(
 
 
 def test_announced_sizes_cost_no_memory(node: ClusterNode, connect: Connect) -> None:
-    """Twenty clients announce all that is allowed and send next to nothing of it."""
+    """Twenty clients announce requests of the maximum size, and send almost none of the bytes."""
     before = node.resident_bytes()
     clients = [connect() for _ in range(20)]
     for client in clients:
@@ -219,7 +217,7 @@ def test_announced_sizes_cost_no_memory(node: ClusterNode, connect: Connect) -> 
 def test_value_beyond_the_limit_is_an_error_and_the_connection_stays(
     node: ClusterNode, connect: Connect
 ) -> None:
-    """This one is understood, so only the command is refused: on the plain path as elsewhere."""
+    """The request is well-formed, so only the command is refused, both on the fast path and elsewhere."""
     client = connect()
     assert client(b"SET", b"big", bytes(60 * KIB)) == b"+OK"
     assert client(b"SET", b"big", bytes(60 * KIB + 1)).startswith(b"-LIMIT ")
@@ -231,9 +229,8 @@ def test_value_beyond_the_limit_is_an_error_and_the_connection_stays(
 
 
 def test_client_that_does_not_read_is_not_read_from(node: ClusterNode, connect: Connect) -> None:
-    """It asks for 600 MB without taking any: the node stops reading it, holds little, and cuts it off when it
-    is over the soft limit for too long. Others do not notice.
-    """
+    """The client requests 600 MB and reads none. The node stops reading from it, buffers little, and
+    disconnects it once it has exceeded the soft limit for too long. Other clients are unaffected."""
     writer = connect()
     assert writer(b"SET", b"big", bytes(60 * KIB)) == b"+OK"
     before, cut_off = node.resident_bytes(), metric(node, 'sadik_resp_connections_total{fate="cut_off"}')
@@ -246,15 +243,15 @@ def test_client_that_does_not_read_is_not_read_from(node: ClusterNode, connect: 
         with contextlib.suppress(BlockingIOError):
             sent += client.socket.send(request)
         assert writer(b"GET", b"nothing") == b"$-1"
-        # One batch: what it may read (16 MiB), and the replies made of it.
+        # The memory of one batch: the values that it may read (16 MiB), and the replies built from them.
         assert node.resident_bytes() < before + 64 * MIB
     assert sent > 100_000, "the node never read"
     wait_for(lambda: metric(node, 'sadik_resp_connections_total{fate="cut_off"}') > cut_off)
     assert writer(b"GET", b"nothing") == b"$-1"
 
 
-def test_slow_senders_delay_nobody(node: ClusterNode, connect: Connect) -> None:
-    """Twenty clients that send a command byte by byte, and one in a hurry."""
+def test_slow_senders_do_not_delay_other_clients(node: ClusterNode, connect: Connect) -> None:
+    """Twenty clients send a command byte by byte, while another measures its latency."""
     fast = connect()
     slow = [connect() for _ in range(20)]
     request = encode(b"SET", b"slow", b"x" * 50)
@@ -263,9 +260,9 @@ def test_slow_senders_delay_nobody(node: ClusterNode, connect: Connect) -> None:
         for client in slow:
             client.send(request[at : at + 1])
         for _ in range(5):
-            began = time.monotonic()
+            start_s = time.monotonic()
             assert fast(b"SET", b"fast", b"x") == b"+OK"
-            times.append(time.monotonic() - began)
+            times.append(time.monotonic() - start_s)
     assert sorted(times)[len(times) // 2] < 0.02
     assert max(times) < 1
     for client in slow:
@@ -277,38 +274,37 @@ def test_slow_senders_delay_nobody(node: ClusterNode, connect: Connect) -> None:
 
 @pytest.fixture
 def guarded_node(start_node: NodeStarter, tmp_path: Path) -> ClusterNode:
-    """A node that asks for a secret and has little patience."""
+    """A node that requires a secret and has a short idle timeout."""
     secret = tmp_path / "secret"
     secret.write_bytes(SECRET + b"\n")
     return start_node("--secret-file", str(secret), "--resp-idle-timeout-ms", "1500")
 
 
-def test_idle_clients_are_closed_and_strangers_kept_small(guarded_node: ClusterNode) -> None:
-    """Who says nothing is closed, known or not, and who says something stays. A stranger may send ten
-    arguments of 16 KiB, and nothing runs for it.
-    """
+def test_idle_clients_are_closed_and_unauthenticated_requests_are_limited(guarded_node: ClusterNode) -> None:
+    """Idle clients are closed whether or not they are authenticated, and active ones stay. An unauthenticated
+    client may send ten arguments of 16 KiB, and its commands do not run."""
     with contextlib.ExitStack() as opened:
         clients = [Client(guarded_node) for _ in range(6)]
         for client in clients:
             opened.callback(client.close)
-        idle, idle_known, busy, many, large, stranger = clients
-        for client in (idle_known, busy):
+        idle, idle_authenticated, busy, many, large, unauthenticated = clients
+        for client in (idle_authenticated, busy):
             assert client(b"AUTH", SECRET) == b"+OK"
         many.send(b"*11\r\n")
         assert many.stream.readline() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
         large.send(b"*2\r\n$4\r\nAUTH\r\n$16385\r\n")
         assert large.stream.readline() == b"-ERR Protocol error: unauthenticated bulk length\r\n"
-        assert stranger(b"SET", b"k", b"v") == b"-NOAUTH Authentication required."
-        assert stranger(b"AUTH", b"wrong").startswith(b"-WRONGPASS ")
-        assert stranger(b"GET", b"k") == b"-NOAUTH Authentication required."
+        assert unauthenticated(b"SET", b"k", b"v") == b"-NOAUTH Authentication required."
+        assert unauthenticated(b"AUTH", b"wrong").startswith(b"-WRONGPASS ")
+        assert unauthenticated(b"GET", b"k") == b"-NOAUTH Authentication required."
         closed: set[Client] = set()
-        for client in (idle, idle_known):
+        for client in (idle, idle_authenticated):
             client.socket.settimeout(0.2)
         end = time.monotonic() + 10
         while len(closed) < 2:
             assert time.monotonic() < end, "idle clients are not closed"
             assert busy(b"PING") == b"+PONG"
-            for client in (idle, idle_known):
+            for client in (idle, idle_authenticated):
                 with contextlib.suppress(TimeoutError):
                     if client.socket.recv(1) == b"":
                         closed.add(client)

@@ -1,4 +1,4 @@
-"""The load balancer of the manual's page on clients: they go on when their node dies, and come back to it."""
+"""The HAProxy setup of docs/clients.md: clients fail over when their node dies, and can return to it."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def wait_for_clients(node: ClusterNode, port: int) -> None:
     wait_until(lambda: node_of(redis.Redis(port=port)) == node.resp_port, 20, f"{node.name} gets clients")
 
 
-def test_clients_go_on_when_their_node_dies(cluster: Cluster, port: int) -> None:
-    """Whichever node has gone, and nobody waits for one that cannot serve yet."""
+def test_clients_fail_over_when_their_node_dies(cluster: Cluster, port: int) -> None:
+    """This holds for each node, and no client waits for a node that is not ready yet."""
     wait_until(lambda: redis.Redis(port=port).ping(), 10, "HAProxy serves")
     with redis.Redis(port=port) as client:
         for node in cluster.nodes:

@@ -1,4 +1,4 @@
-"""A real node is filled to its limit of memory, and emptied again."""
+"""A real node is filled to its memory limit, and emptied again."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ def fill(node: ClusterNode, value: bytes = b"v") -> None:
     pytest.fail("the node has no limit")
 
 
-def check_calm(node: ClusterNode) -> None:
-    """A full node says so, reads and deletes, and takes writes again after a flush."""
+def check_full_node_degrades_gracefully(node: ClusterNode) -> None:
+    """A full node reports it, serves reads and deletes, and accepts writes again after a flush."""
     overview = json.loads(get(node, "/v1/overview"))
     report = overview["nodes"][0]["report"]
     assert report["status"]["writable"]
     assert 0.8 < report["memory_bytes"] / report["status"]["memory_max_bytes"] < 1.25
-    assert any("memory" in one["text"] for one in overview["troubles"])
+    assert any("memory" in problem["text"] for problem in overview["troubles"])
     assert node.command(b"EXISTS", b"000000:1") == node.command(b"DEL", b"000000:1") == b":1"
     # Refused values must not stay in memory.
     for _ in range(30):
         node.command(b"SET", b"large", bytes(1 << 20))
     assert node.command(b"FLUSHDB") == b"+OK"
-    until = time.monotonic() + 60
+    deadline = time.monotonic() + 60
     while (reply := node.command(b"SET", b"k", b"v")) != b"+OK":
         assert reply.startswith(REFUSED)
-        assert time.monotonic() < until
+        assert time.monotonic() < deadline
         time.sleep(0.1)
 
 
@@ -61,15 +61,17 @@ def check_calm(node: ClusterNode) -> None:
         pytest.param("--memory-max 128m --processes 2 --process-ports 0", 1, marks=pytest.mark.torture),
     ],
 )
-def test_a_node_at_its_limit_stays_calm(tmp_path: Path, options: str, value_bytes: int) -> None:
+def test_a_node_at_its_memory_limit_degrades_gracefully(
+    tmp_path: Path, options: str, value_bytes: int
+) -> None:
     with running(tmp_path, options.split()) as node:
         fill(node, b"v" * value_bytes)
-        check_calm(node)
+        check_full_node_degrades_gracefully(node)
 
 
 def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
     with running(tmp_path, ()) as node:
-        # The libraries of numpy reserve addresses for each core.
+        # numpy's libraries reserve address space for each core.
         idle_kib = int(Path(f"/proc/{node.pid}/status").read_text().split("VmData:")[1].split()[0])
     script = f'ulimit -d $(({idle_kib} + 64000)) && exec "$@"'
     with running(tmp_path, (), "sh", "-c", script, "sh") as node:
@@ -78,25 +80,25 @@ def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
             client.sendall(encode(b"SET", b"large", bytes(63 << 20)) + encode(b"PING"))
             assert read_reply(replies).startswith(b"-LIMIT the node has no memory")
             assert read_reply(replies) == b"+PONG"
-        check_calm(node)
+        check_full_node_degrades_gracefully(node)
 
 
 @pytest.mark.torture
-def test_deletes_make_room_once_they_are_forgotten(tmp_path: Path) -> None:
+def test_deletes_free_memory_once_their_tombstones_are_purged(tmp_path: Path) -> None:
     with running(tmp_path, ["--memory-max", "72mb"]) as node:
         fill(node)
         for number in range(int(node.command(b"DBSIZE")[1:]) // 1000):
             node.command(b"DEL", *(b"%06d:%d" % (number, at) for at in range(500)))
-        until = time.monotonic() + 300
+        deadline = time.monotonic() + 300
         while float(get(node, "/metrics").split("\nsadik_memory_bytes ")[1].split()[0]) > 65 << 20:
-            assert time.monotonic() < until
+            assert time.monotonic() < deadline
             time.sleep(1)
         for number in range(100):
             words = [word for at in range(500) for word in (b"new %d:%d" % (number, at), b"v")]
             assert node.command(b"MSET", *words) == b"+OK"
 
 
-def test_tombstones_that_fill_the_memory_are_counted_and_named() -> None:
+def test_tombstones_that_fill_the_memory_are_counted_and_reported() -> None:
     with Cluster(3, options=["--memory-max", "90MiB"]) as cluster:
         cluster.kill("n3")
         nodes, jobs = [cluster.nodes[name] for name in ("n1", "n2")], 0

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.deep
 LIMITER = "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return n"
 ADVICE = "stop all nodes and upgrade them together, or do a rolling upgrade to 0.5.0 first"
 KEYS = 6
-"""So many keys of each type give each node some to coordinate."""
+"""With this many keys of each type, each node coordinates some."""
 
 
 def connected(node: ClusterNode, database: int) -> redis.Redis:
@@ -37,7 +37,7 @@ def connected(node: ClusterNode, database: int) -> redis.Redis:
 
 
 def use_all_types(client: redis.Redis, tag: str, done: int) -> None:
-    """Change the keys with a tag, which have been changed so many times before."""
+    """Change the keys with a hash tag. ``done`` is the number of earlier changes."""
     assert client.eval(LIMITER, 1, f"{tag}limit") == done + 1
     assert client.ttl(f"{tag}limit") > 0
     assert client.rpush(f"{tag}list", "x", done) == done + 2
@@ -54,7 +54,8 @@ def use_all_types(client: redis.Redis, tag: str, done: int) -> None:
     try:
         count_with_watch(client, tag, done)
     except redis.WatchError:
-        # An exact bucket returns to its usual owner seconds after a restart, and a new owner fails a WATCH.
+        # After a restart, the usual leader takes over again within seconds, and a leader change aborts a
+        # WATCH.
         assert client.get_connection_kwargs()["db"] == 1
         count_with_watch(client, tag, done)
 
@@ -180,8 +181,8 @@ def test_no_cluster_is_formed_with_a_node_before_0_4(old: int, tmp_path: Path) -
         assert [*cluster[0].members()] == ["n1"]
 
 
-def work_off_a_job(cluster: Cluster, done: int) -> int:
-    """Use groups and fields that expire at each node; returns the number of jobs so far."""
+def process_a_job(cluster: Cluster, done: int) -> int:
+    """Use consumer groups and hash field TTLs at each node; returns the number of jobs so far."""
     for node in cluster.nodes:
         done += 1
         for database in (0, 1):
@@ -191,7 +192,7 @@ def work_off_a_job(cluster: Cluster, done: int) -> int:
                         assert client.xgroup_create(f"{tag}tasks", "workers", 0, mkstream=True)
                     added = client.xadd(f"{tag}tasks", {"job": done})
                     ((_, entries),) = client.xreadgroup("workers", node.name, {f"{tag}tasks": ">"})
-                    assert [one for one, _ in entries] == [added]
+                    assert [entry_id for entry_id, _ in entries] == [added]
                     assert client.xpending(f"{tag}tasks", "workers")["pending"] == done
                     assert client.hset(f"{tag}session", str(done), "v") == 1
                     assert client.hexpire(f"{tag}session", 1000, str(done)) == [1]
@@ -200,7 +201,7 @@ def work_off_a_job(cluster: Cluster, done: int) -> int:
     return done
 
 
-def versions_told_later(node: ClusterNode) -> list[str]:
+def later_version_findings(node: ClusterNode) -> list[str]:
     """The doctor's findings on versions, if the nodes stay as they are for longer than an upgrade takes."""
 
     def complete() -> dict | None:
@@ -210,7 +211,7 @@ def versions_told_later(node: ClusterNode) -> list[str]:
     overview = wait_until(complete, 20, "all nodes report")
     later_ms = overview["time_ms"] + MIXED_VERSIONS_MS + 1000
     found = find_problems(overview["nodes"], overview["moves"], HealthLimits(500, 1 << 40, 1 << 40), later_ms)
-    return [one["text"] for one in found if "versions" in one["text"]]
+    return [problem["text"] for problem in found if "versions" in problem["text"]]
 
 
 @pytest.mark.timeout(1200)
@@ -226,12 +227,12 @@ def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version:
         cluster.start()
         cluster.join(cluster.nodes[1:])
         assert cluster[0].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
-        done, jobs = use_all_nodes(cluster, [0, 1], 0), work_off_a_job(cluster, 0)
+        done, jobs = use_all_nodes(cluster, [0, 1], 0), process_a_job(cluster, 0)
         for node in cluster.nodes:
             replace_version(cluster, node, None)
-            done, jobs = use_all_nodes(cluster, [0, 1], done), work_off_a_job(cluster, jobs)
+            done, jobs = use_all_nodes(cluster, [0, 1], done), process_a_job(cluster, jobs)
             mixed = [f"Nodes run different versions: {version} and {sadik.__version__}"]
-            assert versions_told_later(node) == ([] if node is cluster.nodes[-1] else mixed)
+            assert later_version_findings(node) == ([] if node is cluster.nodes[-1] else mixed)
         replace_version(cluster, cluster[2], built(commit))
         use_all_nodes(cluster, [0], done)
         if commit == WITH_GENERATIONS:

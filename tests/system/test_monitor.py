@@ -35,7 +35,7 @@ def test_a_monitor_sees_the_clients_of_all_processes(tmp_path: Path) -> None:
                 wait_until(lambda: output.read_text().startswith("OK"), 60, "redis-cli monitors")
                 with client.monitor() as monitor:
                     wait_until(count_once_more, 60, "both processes have had a client")
-                    counts = (one for one in monitor.listen() if one["command"] == "INCRBY visits 1")
+                    counts = (event for event in monitor.listen() if event["command"] == "INCRBY visits 1")
                     assert {next(counts)["client_address"] for _ in processes} == {"127.0.0.1"}
                 wait_until(lambda: output.read_text().count('"visits"') == len(processes), 60, "all lines")
                 assert client.save()

@@ -1,4 +1,4 @@
-"""The layout changes on real nodes while clients write and read: nobody notices, and nothing is lost."""
+"""Layout changes on real nodes under load: no request fails, and no write is lost."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def change(cluster: Cluster, by: ClusterNode, **staged: Any) -> int:
 
 
 def assert_all_there(cluster: Cluster, keys: list[bytes]) -> None:
-    """Every node gives every value, and all replicas are equal without any repair."""
+    """Every node returns every value, and all replicas are equal without any repair."""
     for node in cluster.running():
         assert missing(node, keys) == []
     assert cluster.difference(sample(keys, 300)) == ""
 
 
-def test_nodes_come_and_go_under_load(tmp_path: Path) -> None:
+def test_nodes_join_and_leave_under_load(tmp_path: Path) -> None:
     with Cluster.form(tmp_path / "cluster", 3, options=OPTIONS) as cluster:
         fourth, fifth = cluster.add(), cluster.add()
         cluster.start()
@@ -57,30 +57,30 @@ def test_nodes_come_and_go_under_load(tmp_path: Path) -> None:
 
 @pytest.mark.torture
 @pytest.mark.timeout(3600)
-def test_nodes_die_while_data_moves(tmp_path: Path) -> None:
-    """Fifty changes, one after another, and in each a node is killed at some moment and comes back."""
+def test_nodes_are_killed_during_rebalancing(tmp_path: Path) -> None:
+    """Fifty consecutive layout changes. During each, a random node is killed and restarted."""
     rng = random.Random(15)
     with Cluster.form(tmp_path / "cluster", 5, options=OPTIONS) as cluster:
         spare = cluster.add()
         spare.start()
         cluster.wait_ready()
-        inside = {node.name for node in cluster.nodes} - {spare.name}
+        in_layout = {node.name for node in cluster.nodes} - {spare.name}
         with Load(cluster.nodes[:2], b"moves", depth=4, rate=500) as load:
             load.wait_for(2000)
             for _ in range(50):
-                outside = sorted({node.name for node in cluster.nodes} - inside)
-                staged: dict[str, Any] = {"action": "weight", "node": rng.choice(sorted(inside))}
+                spares = sorted({node.name for node in cluster.nodes} - in_layout)
+                staged: dict[str, Any] = {"action": "weight", "node": rng.choice(sorted(in_layout))}
                 staged["capacity"] = rng.choice([50, 100, 200])
                 kind = rng.choice(["join", "leave", "replace", "weight"])
-                if kind == "join" and outside:
-                    staged = {"action": "join", "node": outside[0]}
-                    inside.add(outside[0])
-                elif kind == "leave" and len(inside) > 3:
-                    staged = {"action": "leave", "node": rng.choice(sorted(inside))}
-                    inside.remove(staged["node"])
-                elif kind == "replace" and outside:
-                    staged = {"action": "replace", "node": rng.choice(sorted(inside)), "with": outside[0]}
-                    inside ^= {staged["node"], outside[0]}
+                if kind == "join" and spares:
+                    staged = {"action": "join", "node": spares[0]}
+                    in_layout.add(spares[0])
+                elif kind == "leave" and len(in_layout) > 3:
+                    staged = {"action": "leave", "node": rng.choice(sorted(in_layout))}
+                    in_layout.remove(staged["node"])
+                elif kind == "replace" and spares:
+                    staged = {"action": "replace", "node": rng.choice(sorted(in_layout)), "with": spares[0]}
+                    in_layout ^= {staged["node"], spares[0]}
                 version = change(cluster, cluster[0], **staged)
                 victim = rng.choice(cluster.nodes[2:])
                 victim.kill()

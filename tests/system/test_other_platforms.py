@@ -1,4 +1,4 @@
-"""Nodes run without the facilities that only Linux has. The tests hide them, and run on no other system."""
+"""Nodes run without Linux-only facilities. The tests hide these on Linux, and run on no other system."""
 
 from __future__ import annotations
 
@@ -60,6 +60,6 @@ def test_cluster_serves_reports_and_restarts(without_linux, tmp_path):
         assert not any("Traceback" in node.log.read_text() for node in cluster.nodes)
 
 
-def test_clusters_for_tests_start(without_linux):
+def test_testing_cluster_starts(without_linux):
     program = "from sadik.testing import Cluster\nwith Cluster() as cluster: cluster.client.put('k', b'v')"
     subprocess.run([*without_linux, sys.executable, "-c", program], check=True, timeout=120)

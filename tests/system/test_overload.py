@@ -36,13 +36,13 @@ def test_a_job_queue_serves_during_a_burst_and_recovers():
     assert result.share > 0.2
 
 
-def test_the_slow_command_is_named_and_not_those_behind_it(node):
+def test_the_slow_command_is_reported_and_not_the_commands_that_it_delays(node):
     script = "local x = 0 for i = 1, ARGV[1] do x = x + i % 7 end return redis.call('incr', KEYS[1])"
-    is_over = threading.Event()
+    stop = threading.Event()
     with redis.Redis(port=node.resp_port) as client, ThreadPoolExecutor(4) as pool:
 
         def neighbour():
-            while not is_over.wait(0.01):
+            while not stop.wait(0.01):
                 client.lpop("queue"), client.incr("counter")
 
         client.config_set("slowlog-log-slower-than", 260_000)
@@ -53,7 +53,7 @@ def test_the_slow_command_is_named_and_not_those_behind_it(node):
             while not client.slowlog_len():
                 client.eval(script, 1, "report", rounds := 2 * rounds)
         finally:
-            is_over.set()
+            stop.set()
         assert [entry["command"][:4] for entry in client.slowlog_get()] == [b"EVAL"]
     assert re.search(r"was blocked for \d+ ms by EVAL on key report in bucket 0", get(node, "/v1/overview"))
 
@@ -87,7 +87,7 @@ def test_a_cold_list_is_read_ahead(start_node, in_script):
     assert major_faults(node) - before < 1000, "of 5,000 pages"
 
 
-def test_a_burst_of_large_writes_waits_for_the_links():
+def test_a_burst_of_large_writes_succeeds_despite_backpressure_from_peers():
     gate, value = threading.Barrier(200), bytes(1 << 20)
     with Cluster(3) as cluster, ThreadPoolExecutor(200) as pool:
 
@@ -116,10 +116,10 @@ def small_disk(tmp_path):
 
 
 @pytest.mark.parametrize("way", ["DEL", "LPOP", "XTRIM", "FLUSHDB"])
-def test_removals_lead_out_of_a_full_disk(small_disk, node, way):
-    def insist(*words):
-        end_s = time.monotonic() + 20
-        while time.monotonic() < end_s:
+def test_deleting_data_recovers_from_a_full_disk(small_disk, node, way):
+    def retry(*words):
+        deadline_s = time.monotonic() + 20
+        while time.monotonic() < deadline_s:
             with suppress(redis.ResponseError):
                 return client.execute_command(*words)
             time.sleep(0.1)
@@ -137,5 +137,5 @@ def test_removals_lead_out_of_a_full_disk(small_disk, node, way):
         keys = random.Random(1).sample(range(count), count // 2)
         for first in range(0, 1 if way == "FLUSHDB" else len(keys), 100):
             rest = {"DEL": keys[first : first + 100], "XTRIM": ["k", "MAXLEN", count - first], "FLUSHDB": []}
-            insist(way, *rest.get(way, ["k", 100]))
-        assert insist("SET", "new", bytes(1 << 20))
+            retry(way, *rest.get(way, ["k", 100]))
+        assert retry("SET", "new", bytes(1 << 20))

@@ -15,8 +15,8 @@ WARNING = "reads block all clients"
 
 
 def findings(node: ClusterNode) -> list[str]:
-    troubles = node.document("GET", "/v1/overview")["troubles"]
-    return [f"{trouble['text']}. {trouble['advice']}" for trouble in troubles if WARNING in trouble["text"]]
+    problems = node.document("GET", "/v1/overview")["troubles"]
+    return [f"{problem['text']}. {problem['advice']}" for problem in problems if WARNING in problem["text"]]
 
 
 @pytest.mark.parametrize(("remedy", "warnings"), [("", 1), ("SystemCallFilter=mincore\n", 0)])
@@ -33,7 +33,7 @@ def test_a_unit_without_mincore_is_reported_until_the_remedy_is_applied(tmp_path
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
-def test_a_segment_of_another_user_is_reported_until_it_is_given_back(tmp_path):
+def test_a_segment_owned_by_another_user_is_reported_until_the_owner_is_restored(tmp_path):
     node = lone_node(tmp_path / "data", [], *UNPRIVILEGED)
     try:
         assert findings(node) == []

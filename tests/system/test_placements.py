@@ -1,4 +1,4 @@
-"""Real nodes on tokens and copysets."""
+"""Real nodes with the ``tokens`` and ``copysets`` placement strategies."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def sadik(node: ClusterNode, *words: str) -> str:
 
 @pytest.mark.timeout(300)
 def test_a_cluster_on_tokens_grows_and_changes_to_copysets_under_load(tmp_path: Path) -> None:
-    """One node has two processes, one bucket is exact, and a client of Redis Cluster follows the slots."""
+    """One node has two processes, one bucket is strongly consistent, and a Redis Cluster client reads."""
     options = ["--placement", "tokens", "--vnodes", "8", "--partitions", "32"]
     with Cluster(tmp_path / "cluster", 4, options=options) as cluster:
         first = cluster[0]
@@ -38,15 +38,15 @@ def test_a_cluster_on_tokens_grows_and_changes_to_copysets_under_load(tmp_path: 
         first.document("PATCH", "/v1/buckets/1", {"consistent": True})
         counters = [f"counter-{number}" for number in range(40)]
         with (
-            redis.Redis(first.host, first.resp_port, 1) as exact,
+            redis.Redis(first.host, first.resp_port, 1) as consistent_client,
             Load([first, cluster[2]], b"placed", depth=8, rate=500) as load,
         ):
-            for turn, words in enumerate((["join", "n4"], ["plan", "--placement", "copysets"]), start=1):
-                assert [exact.incr(key) for key in counters] == [turn] * 40
+            for step, words in enumerate((["join", "n4"], ["plan", "--placement", "copysets"]), start=1):
+                assert [consistent_client.incr(key) for key in counters] == [step] * 40
                 plan = json.loads(sadik(first, "--json", *words))
                 assert plan["moves"] > 0
                 sadik(first, "commit", plan["name"], "--wait")
-            assert exact.mget(counters) == [b"2"] * 40
+            assert consistent_client.mget(counters) == [b"2"] * 40
         assert load.failed() == []
         assert cluster[3].layout()["placement"] == "copysets"
         keys = load.acknowledged()

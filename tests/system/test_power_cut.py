@@ -1,16 +1,19 @@
-"""Power cuts and deaths of a whole node on a simulated disk: what clients were told must be true afterwards.
+"""Power cuts and process crashes of a whole node on a simulated disk: acknowledged writes must survive.
 
-A seed is a story: clients send pipelines, syncs begin, end and are heard of at different moments, segments
-fill, compaction moves records, and at some operation of the disk everything stops, writes torn and names
-lost as POSIX allows. Then the node is opened again (which may be cut short as well), and every key is read.
+Each seed is one scenario. Clients send pipelines; fsyncs start, finish and report completion at different
+moments; segments fill; compaction moves records. At some disk operation everything stops, with torn writes
+and lost directory entries as POSIX allows. Then the node is reopened (which may crash as well), and every key
+is read.
 
-What is checked, per key, whose states are known in the order of its client's commands:
+The states of a key are known, in the order of its client's commands. For each key the test checks:
 
-* the state found is one that was written, at or after the last one that the durability mode promised:
-  the last acknowledged one (``always``, or where only the process died), or the last one acknowledged before
-  a successful sync began (``interval``);
-* nothing is unreadable, and nothing is counted as rot: a torn tail is what a power cut leaves;
-* what was found once is not lost by the next cut: reopening made it durable.
+* the state found was written, and is no older than the last one that the durability mode promised: the last
+acknowledged one (``always``, or if only the process died), or the last one acknowledged before a successful
+fsync began (``interval``);
+
+* nothing is unreadable, and nothing is counted as corrupt, because a torn tail is normal after a power cut;
+
+* a state that was read once is not lost by the next power cut, because reopening made it durable.
 
 The disk is ``sadik.sim.runtime.files``; everything above it is the shipped code.
 """
@@ -32,7 +35,7 @@ from tests.api.resp_node import Client, HandClock, HandWorker, World, command, c
 
 CLIENTS = 3
 KEYS_EACH = 4
-LIVES = 4
+INCARNATIONS = 4
 STEPS = 30
 REPLAY = "TEST_SEED={seed} python -m pytest tests/system/test_power_cut.py -k ordinary"
 
@@ -45,10 +48,10 @@ class Key:
 
     Attributes:
         states: In order; None for absent.
-        acknowledged: Index in ``states`` of the last one a client was told of.
-        promised: Of the last one that must survive a power cut.
-        handed_over: Of the last one that must be there since only the process died; a power cut before the
-            next opening is over takes that back.
+        acknowledged: Index in ``states`` of the last acknowledged state.
+        promised: Index of the last state that must survive a power cut.
+        handed_over: Index of the last state that must exist because only the process crashed. A power cut
+            before the next open completes resets it.
     """
 
     states: list[State] = field(default_factory=lambda: [None])
@@ -57,20 +60,20 @@ class Key:
     handed_over: int = 0
 
 
-class StoryWorker(HandWorker):
-    """Notes what was acknowledged when a sync began, and tells when it is over."""
+class ScenarioWorker(HandWorker):
+    """Records which writes were acknowledged when an fsync began, and marks them durable when it ends."""
 
-    def __init__(self, story: Story) -> None:
+    def __init__(self, scenario: Scenario) -> None:
         super().__init__(by_hand=True)
-        self.story = story
+        self.story = scenario
 
     def submit(self, work: Work, done: Done) -> None:
-        self.story.hear()
+        self.story.record_replies()
         covered = {name: key.acknowledged for name, key in self.story.keys.items()}
 
         def run() -> None:
             work()
-            # From here on the disk has it, whether or not anybody has heard.
+            # From here on the writes are durable, whether or not the completion has been reported.
             for name, index in covered.items():
                 key = self.story.keys[name]
                 key.promised = max(key.promised, index)
@@ -80,15 +83,15 @@ class StoryWorker(HandWorker):
 
 @dataclass
 class Sender:
-    """A client, how many replies it has heard, and for each command the states it made: (key, index)."""
+    """A client, the number of replies processed, and for each command the states it wrote: (key, index)."""
 
     client: Client
     heard: int = 0
     sent: list[list[tuple[bytes, int]]] = field(default_factory=list)
 
 
-class Story:
-    """One seed."""
+class Scenario:
+    """The scenario of one seed."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -104,29 +107,29 @@ class Story:
         self.acknowledged = 0
 
     def run(self) -> None:
-        for number in range(LIVES):
+        for number in range(INCARNATIONS):
             asyncio.run(self.life(number))
-        # The last life must be able to end in peace: nothing above it is to depend on luck.
+        # The last incarnation runs without a crash, so the final check does not depend on luck.
         self.clock.now_ms += 1000
-        asyncio.run(self.life(LIVES, last=True))
+        asyncio.run(self.life(INCARNATIONS, last=True))
 
     async def life(self, number: int, *, last: bool = False) -> None:
-        """Open, look, work, and die."""
+        """Open the node, verify all keys, run the workload, and crash."""
         rng, files = self.rng, self.files
         failures: list[BaseException] = []
         self.opened = False
 
-        def note(_: object, context: dict[str, Any]) -> None:
+        def record_failure(_: object, context: dict[str, Any]) -> None:
             failures.append(context.get("exception") or AssertionError(str(context)))
 
-        asyncio.get_running_loop().set_exception_handler(note)
+        asyncio.get_running_loop().set_exception_handler(record_failure)
         self.clock.now_ms += rng.randrange(200)
         if not last:
-            # Opening takes some twenty operations: one death in four is within it.
+            # Opening takes about twenty disk operations, so one crash in four happens during it.
             files.crash_before(len(files.trace) + rng.randrange(1, 90), taken=rng.choice((0, 1, 7, 40, 600)))
         world: World | None = None
         try:
-            worker = StoryWorker(self)
+            worker = ScenarioWorker(self)
             config = configuration(
                 resp={"batch_operations_max": 16, "batch_bytes_max": 128 << 10},
                 storage={"sync": self.mode, "compaction_bytes_per_second": 0},
@@ -151,11 +154,11 @@ class Story:
         for failure in failures:
             if not isinstance(failure, CrashPoint):
                 raise failure
-        self.hear()
+        self.record_replies()
         self.die(clean=last)
 
     async def look(self, world: World) -> None:
-        """Read every key and check it; what is found is promised from now on."""
+        """Read every key and check it. The states read must be durable from now on."""
         statistics = world.node.engine.statistics()
         assert statistics.corrupt_records == 0, f"{statistics.corrupt_records} records called corrupt"
         assert statistics.quarantined_segments == 0, "a segment called damaged"
@@ -171,11 +174,11 @@ class Story:
             assert reply[:1] == b"$", f"{name!r}: {reply!r}"
             found = None if reply == b"$-1\r\n" else reply.split(b"\r\n", 1)[1][:-2]
             key = self.keys[name]
-            least = max(key.promised, key.handed_over)
-            may_be = key.states[least:]
-            assert found in may_be, (
-                f"{name!r} is {_short(found)}; of {len(key.states)} states those from {least} on may be: "
-                f"{[_short(state) for state in may_be]}"
+            oldest = max(key.promised, key.handed_over)
+            allowed = key.states[oldest:]
+            assert found in allowed, (
+                f"{name!r} is {_short(found)}; of {len(key.states)} states those from {oldest} on may be: "
+                f"{[_short(state) for state in allowed]}"
             )
             self.keys[name] = Key([found])
             self.opened = True
@@ -183,11 +186,11 @@ class Story:
                 alive.append(name)
         assert sorted(replies[-1].split(b"\r\n")[2::2]) == sorted(alive)
 
-    async def work(self, world: World, worker: StoryWorker, failures: list[BaseException]) -> None:
-        """Some steps of clients, syncs and compaction; returns early at a death."""
+    async def work(self, world: World, worker: ScenarioWorker, failures: list[BaseException]) -> None:
+        """Run random steps of clients, fsyncs and compaction; returns early on a crash."""
         rng = self.rng
         self.senders = [Sender(world.connect()) for _ in range(CLIENTS)]
-        heard: list[Any] = []
+        completions: list[Any] = []
         for _ in range(STEPS):
             match rng.randrange(10):
                 case 0 | 1 | 2 | 3:
@@ -195,27 +198,27 @@ class Story:
                 case 4 if worker.waiting:
                     worker.run()
                 case 5 if worker.waiting:
-                    heard.append(worker.work())
+                    completions.append(worker.work())
                 case 6:
                     world.node.sync.sync_soon()
                 case 7:
                     world.node.engine.maintain(rng.choice((1, 2000, 100_000)))
-                case 8 if rng.random() < 0.2 and not heard:
+                case 8 if rng.random() < 0.2 and not completions:
                     await self.flush(world, worker)
                 case 9:
                     self.clock.now_ms += rng.randrange(5)
-            if heard and rng.random() < 0.5:
-                heard.pop(0)()
+            if completions and rng.random() < 0.5:
+                completions.pop(0)()
             for _ in range(rng.randrange(4)):
                 await asyncio.sleep(0)
-            self.hear()
+            self.record_replies()
             if failures:
                 raise failures[0]
-        for report in heard:
+        for report in completions:
             report()
 
     def send(self, owner: int) -> None:
-        """A pipeline of one client on its own keys."""
+        """Send a pipeline of one client on its own keys."""
         rng, sender = self.rng, self.senders[owner]
         if not sender.client.transport.reading:
             return
@@ -242,15 +245,15 @@ class Story:
             sender.sent.append([(name, len(states) - 1)])
         sender.client.send(b"".join(data))
 
-    async def flush(self, world: World, worker: StoryWorker) -> None:
-        """FLUSHDB once nobody waits for anything: only then are all keys' next states known."""
+    async def flush(self, world: World, worker: ScenarioWorker) -> None:
+        """Send FLUSHDB once no reply is pending, because only then are the next states of all keys known."""
         for _ in range(100):
             if all(sender.heard == len(sender.sent) for sender in self.senders):
                 break
             if worker.waiting:
                 worker.run()
             await asyncio.sleep(0)
-            self.hear()
+            self.record_replies()
         else:
             return
         sender = self.senders[0]
@@ -262,10 +265,10 @@ class Story:
             if worker.waiting:
                 worker.run()
             await asyncio.sleep(0)
-            self.hear()
+            self.record_replies()
 
-    def hear(self) -> None:
-        """Take note of the replies that have come."""
+    def record_replies(self) -> None:
+        """Record the acknowledgements that have arrived."""
         for sender in self.senders:
             replies = sender.client.replies()
             for reply, sent in zip(replies[sender.heard :], sender.sent[sender.heard :], strict=False):
@@ -280,7 +283,7 @@ class Story:
                 key.promised = max(key.promised, key.acknowledged)
 
     def die(self, *, clean: bool) -> None:
-        """The end of a life: mostly the power, sometimes the process alone."""
+        """End an incarnation, usually by a power cut and sometimes by a process crash."""
         self.senders = []
         if clean:
             return
@@ -301,35 +304,35 @@ def _short(state: State) -> str:
 
 
 def run_seeds(seeds: list[int]) -> tuple[int, int]:
-    """Run stories; returns how many deaths and how many acknowledged writes there were."""
+    """Run scenarios; returns the numbers of crashes and of acknowledged writes."""
     cuts = acknowledged = 0
     for seed in seeds:
-        story = Story(seed)
+        scenario = Scenario(seed)
         try:
-            story.run()
+            scenario.run()
         except BaseException as failure:
             replay = REPLAY.format(seed=seed)
-            failure.add_note(f"seed {seed}, sync={story.mode}; replay: {replay}")
+            failure.add_note(f"seed {seed}, sync={scenario.mode}; replay: {replay}")
             raise
-        cuts += story.cuts
-        acknowledged += story.acknowledged
+        cuts += scenario.cuts
+        acknowledged += scenario.acknowledged
     return cuts, acknowledged
 
 
 @pytest.mark.deep
-def test_ordinary_seeds_keep_every_promise() -> None:
-    """A hundred stories; TEST_SEED names a single one."""
+def test_ordinary_seeds_keep_the_durability_guarantees() -> None:
+    """A hundred scenarios; TEST_SEED selects a single one."""
     chosen = os.environ.get("TEST_SEED")
     cuts, acknowledged = run_seeds([int(chosen)] if chosen else list(range(100)))
     if not chosen:
-        assert cuts == 100 * LIVES
+        assert cuts == 100 * INCARNATIONS
         assert acknowledged > 2000
 
 
 @pytest.mark.torture
 @pytest.mark.timeout(3600)
-def test_many_seeds_keep_every_promise(capsys: pytest.CaptureFixture[str]) -> None:
-    """The bar: 2000 power cuts. Each story has several."""
+def test_many_seeds_keep_the_durability_guarantees(capsys: pytest.CaptureFixture[str]) -> None:
+    """The target is 2000 power cuts. Each scenario has several."""
     cuts, acknowledged = run_seeds(list(range(1000, 1000 + int(os.environ.get("TEST_STORIES", "2000")))))
     with capsys.disabled():
         print(f"\n{cuts} deaths, {acknowledged} acknowledged writes: none lost")

@@ -1,4 +1,4 @@
-"""PUBLISH and SUBSCRIBE with redis-py, from any node of three to any of them."""
+"""PUBLISH and SUBSCRIBE with redis-py, between any two of three nodes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def take(subscriber: PubSub, count: int) -> list[tuple[str, bytes | None, bytes,
 
 @PROTOCOLS
 def test_subscriber_gets_what_any_node_publishes(clients: list[redis.Redis]) -> None:
-    """From its confirmation on, and from one publisher in order."""
+    """Delivery starts with the subscription's confirmation, and keeps the order of each publisher."""
     for publisher, listener in itertools.product(clients, clients):
         with listener.pubsub() as subscriber:
             subscriber.subscribe(b"news\x00\r\n")
@@ -63,7 +63,7 @@ def test_subscriber_gets_what_any_node_publishes(clients: list[redis.Redis]) -> 
 
 
 @PROTOCOLS
-def test_patterns_and_ends_of_subscriptions(clients: list[redis.Redis]) -> None:
+def test_pattern_subscriptions_and_unsubscribing(clients: list[redis.Redis]) -> None:
     here, there, _ = clients
     with here.pubsub() as subscriber:
         subscriber.subscribe("a.1", "b")
@@ -94,8 +94,10 @@ def test_patterns_and_ends_of_subscriptions(clients: list[redis.Redis]) -> None:
 
 
 @PROTOCOLS
-def test_message_in_a_transaction_follows_what_was_stored_before(clients: list[redis.Redis]) -> None:
-    """Result backends store a value and publish it in one EXEC; who hears of it reads the value."""
+def test_message_published_in_a_transaction_arrives_after_its_earlier_writes(
+    clients: list[redis.Redis],
+) -> None:
+    """Result backends store a value and publish it in one EXEC; the subscriber then reads the value."""
     here, _, _ = clients
     with here.pubsub() as subscriber:
         subscriber.subscribe("done")
@@ -111,7 +113,7 @@ def test_message_in_a_transaction_follows_what_was_stored_before(clients: list[r
 def test_no_message_overtakes_a_subscription_at_a_busy_node(
     cluster: Cluster, clients: list[redis.Redis]
 ) -> None:
-    """The node finds both in its sockets, and the socket of the message was ready first."""
+    """The resumed node finds both the SUBSCRIBE and the message, and the message's socket was ready first."""
     here, there, _ = clients
     with here.pubsub() as subscriber:
         subscriber.subscribe("first")
@@ -132,7 +134,7 @@ def test_no_message_overtakes_a_subscription_at_a_busy_node(
 def test_subscription_outlives_the_restart_of_another_node(
     cluster: Cluster, clients: list[redis.Redis]
 ) -> None:
-    """A node that comes back learns who listens, though nobody subscribes again."""
+    """A restarted node learns the existing subscriptions, although no client subscribes again."""
     with clients[0].pubsub() as subscriber:
         subscriber.subscribe("c")
         take(subscriber, 1)

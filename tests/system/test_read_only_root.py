@@ -43,10 +43,10 @@ def test_commands_find_a_writable_directory_or_name_tmpdir(node, confined, tmp_p
     node.command(b"SET", b"greeting", b"hello")
 
     def check(*arguments, **setting):
-        done = confined(*arguments, writable=volume, **setting)
-        assert done.returncode == 0, done.stderr
+        result = confined(*arguments, writable=volume, **setting)
+        assert result.returncode == 0, result.stderr
         assert os.listdir(volume) == ["monday"]
-        return done.stdout
+        return result.stdout
 
     check("backup", backup)
     check("restore", backup)
@@ -62,12 +62,12 @@ def test_commands_find_a_writable_directory_or_name_tmpdir(node, confined, tmp_p
     assert node.command(b"GET", b"greeting") == b"hello"
 
     for arguments in (["verify", backup], ["export", "0", "--format", "rdb"], ["import"]):
-        done = confined(*arguments, stdin=snapshot, protected=tmp_path)
-        assert (done.returncode, done.stderr.count(b"\n"), b"set TMPDIR" in done.stderr) == (1, 1, True)
+        result = confined(*arguments, stdin=snapshot, protected=tmp_path)
+        assert (result.returncode, result.stderr.count(b"\n"), b"set TMPDIR" in result.stderr) == (1, 1, True)
 
 
 def test_a_data_directory_on_a_read_only_mount_can_be_verified(node, confined, tmp_path):
     node.command(b"SET", b"greeting", b"hello")
     node.stop()
-    done = confined("verify", node.directory, writable=tmp_path, protected=node.directory)
-    assert (done.returncode, done.stderr) == (0, b"")
+    result = confined("verify", node.directory, writable=tmp_path, protected=node.directory)
+    assert (result.returncode, result.stderr) == (0, b"")

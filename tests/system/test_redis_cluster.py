@@ -1,4 +1,4 @@
-"""redis-py and Redis' own tools on the port for clients of Redis Cluster, against real nodes."""
+"""redis-py and Redis' own tools on the Redis Cluster port of real nodes."""
 
 from __future__ import annotations
 
@@ -94,29 +94,29 @@ def test_keys_with_one_tag_change_together(client: RedisCluster) -> None:
         assert pipeline.execute() == [2, "Ada"]
 
 
-def test_subscriber_hears_what_any_node_publishes(client: RedisCluster) -> None:
-    with client.pubsub() as news:
-        news.subscribe("news")
-        assert news.get_message(timeout=60)["type"] == "subscribe"
+def test_subscriber_receives_what_any_node_publishes(client: RedisCluster) -> None:
+    with client.pubsub() as subscriber:
+        subscriber.subscribe("news")
+        assert subscriber.get_message(timeout=60)["type"] == "subscribe"
         for node in client.get_primaries():
             client.publish("news", node.name, target_nodes=node)
-            assert news.get_message(timeout=60)["data"] == node.name
+            assert subscriber.get_message(timeout=60)["data"] == node.name
 
 
-def test_sharded_channels_meet_at_the_node_of_their_slot(client: RedisCluster) -> None:
-    with client.pubsub() as news:
+def test_sharded_channels_are_served_by_the_node_of_their_slot(client: RedisCluster) -> None:
+    with client.pubsub() as subscriber:
         for channel in KEYS[:10]:
             node = client.get_node_from_key(channel)
-            news.ssubscribe(channel)
-            assert news.get_sharded_message(timeout=60, target_node=node)["type"] == "ssubscribe"
+            subscriber.ssubscribe(channel)
+            assert subscriber.get_sharded_message(timeout=60, target_node=node)["type"] == "ssubscribe"
             assert client.spublish(channel, "hello") == 1
-            message = news.get_sharded_message(timeout=60, target_node=node)
+            message = subscriber.get_sharded_message(timeout=60, target_node=node)
             assert (message["type"], message["channel"], message["data"]) == ("smessage", channel, "hello")
         assert sorted(client.pubsub_shardchannels(target_nodes="all")) == sorted(KEYS[:10])
         assert client.pubsub_shardnumsub(KEYS[0], target_nodes="all") == [(KEYS[0], 1)]
 
 
-def test_asyncio_client_that_wants_to_read_from_replicas(five: Cluster) -> None:
+def test_asyncio_client_configured_to_read_from_replicas(five: Cluster) -> None:
     async def scenario() -> None:
         strategy = LoadBalancingStrategy.ROUND_ROBIN_REPLICAS
         async with redis.asyncio.RedisCluster(
@@ -130,7 +130,7 @@ def test_asyncio_client_that_wants_to_read_from_replicas(five: Cluster) -> None:
     asyncio.run(scenario())
 
 
-def test_own_client_finds_the_nodes_of_slots_and_tags(five: Cluster) -> None:
+def test_sadik_client_routes_by_slots_and_hash_tags(five: Cluster) -> None:
     five[0].document("PUT", "/v1/buckets/tagged", {"tags": True})
     for bucket in ("1", "tagged"):
         with SyncClient([f"{HOST}:{five[0].resp_port}"], bucket=bucket) as client:
@@ -140,9 +140,9 @@ def test_own_client_finds_the_nodes_of_slots_and_tags(five: Cluster) -> None:
 
 
 def output(*command: object) -> str:
-    ran = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=100, check=False)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    return ran.stdout
+    result = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=100, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 @needs("redis-cli")
@@ -159,8 +159,8 @@ def test_redis_cli(five: Cluster) -> None:
 def test_redis_benchmark(five: Cluster) -> None:
     before = passed_on(five)
     options = ["-q", "-n", 2000, "-r", 10_000, "-c", 10, "-t", "set,get,incr"]
-    ran = output("redis-benchmark", "--cluster", "-h", HOST, "-p", port_of(five[0]), *options)
-    assert ran.count("requests per second") == 3
+    report = output("redis-benchmark", "--cluster", "-h", HOST, "-p", port_of(five[0]), *options)
+    assert report.count("requests per second") == 3
     assert passed_on(five) - before <= 60
 
 
@@ -176,7 +176,7 @@ def test_tls_and_a_user(tmp_path: Path) -> None:
             assert b"this node speaks TLS" in plain.recv(1000)
 
 
-def test_cluster_for_tests_keeps_its_ports_over_a_restart() -> None:
+def test_testing_cluster_keeps_its_ports_across_a_restart() -> None:
     with testing.Cluster(1) as cluster:
         (address,) = cluster.cluster_addresses
         cluster.restart("n1")
@@ -186,17 +186,17 @@ def test_cluster_for_tests_keeps_its_ports_over_a_restart() -> None:
 
 @pytest.mark.timeout(600)
 def test_client_follows_nodes_that_join_die_and_return(tmp_path: Path) -> None:
-    """With its default settings the client sees no error, and each read shows the write before it."""
+    """With its default settings the client sees no error, and each read returns the preceding write."""
     is_over = threading.Event()
 
     def work(port: int) -> float:
         pause_s, number = 0.0, 0
         with RedisCluster(HOST, port) as client:
             while not is_over.is_set():
-                began_s, number = time.monotonic(), number + 1
+                start_s, number = time.monotonic(), number + 1
                 client.set(key := KEYS[number % len(KEYS)], number)
                 assert client.get(key) == b"%d" % number
-                pause_s = max(pause_s, time.monotonic() - began_s)
+                pause_s = max(pause_s, time.monotonic() - start_s)
         return pause_s
 
     with slot_nodes(tmp_path, 4, spares=1) as cluster, ThreadPoolExecutor(1) as pool:
@@ -204,9 +204,9 @@ def test_client_follows_nodes_that_join_die_and_return(tmp_path: Path) -> None:
         try:
             wait_for_sets(cluster[1], 50)
             cluster.join(cluster.nodes[4:])
-            began_s = time.monotonic()
+            start_s = time.monotonic()
             wait_for_sets(cluster[4], 100)
-            joined_s = time.monotonic() - began_s
+            joined_s = time.monotonic() - start_s
             cluster[0].kill()
             wait_for_sets(cluster[1], 200)
             assert port_of(cluster[0]) not in masters_at(cluster[1])
@@ -219,7 +219,7 @@ def test_client_follows_nodes_that_join_die_and_return(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_node_hands_over_and_leaves_the_map_before_it_waits_for_a_subscriber(tmp_path: Path) -> None:
+def test_stopping_node_leaves_the_slot_map_before_it_waits_for_a_slow_subscriber(tmp_path: Path) -> None:
     is_over = threading.Event()
 
     def work(port: int) -> list[int]:
@@ -229,11 +229,15 @@ def test_node_hands_over_and_leaves_the_map_before_it_waits_for_a_subscriber(tmp
                 lengths.append(client.rpush(key, "job"))
         return lengths
 
-    with slot_nodes(tmp_path, 3) as cluster, ThreadPoolExecutor(5) as pool, cluster[0].connect() as behind:
+    with (
+        slot_nodes(tmp_path, 3) as cluster,
+        ThreadPoolExecutor(5) as pool,
+        cluster[0].connect() as slow_subscriber,
+    ):
         stopping, *others = cluster.nodes
         key = next(key for key in KEYS if cluster.owners(key.encode())[0] is stopping)
-        behind.sendall(b"SUBSCRIBE news\r\n")
-        assert behind.recv(1000)
+        slow_subscriber.sendall(b"SUBSCRIBE news\r\n")
+        assert slow_subscriber.recv(1000)
         for _ in range(12):
             assert stopping.command(b"PUBLISH", b"news", bytes(1_000_000)) == b":1"
         workers = [pool.submit(work, node.resp_port) for node in others * 2]
@@ -242,7 +246,7 @@ def test_node_hands_over_and_leaves_the_map_before_it_waits_for_a_subscriber(tmp
             wait_until(lambda: is_closed(port_of(stopping)), 60, "the port is closed")
             assert [masters_at(node) for node in others] == [set(map(port_of, others))] * 2
             assert not stopped.done()
-            behind.close()
+            slow_subscriber.close()
             assert stopped.result() == 0
         finally:
             is_over.set()

@@ -1,8 +1,8 @@
-"""Clients of Redis Cluster in other languages, each with the same story (``cluster_clients``).
+"""Redis Cluster clients in other languages, each running the same scenario (``cluster_clients``).
 
-A program checks types, pipelines, reads from replicas, listing, scripts and pub/sub, and says "ready".
-Then it writes until its input ends, and tells its failures and its longest pause. The tests fetch the
-libraries from npm, the Go proxy and Maven, so only `make torture` runs them.
+A program checks types, pipelines, reads from replicas, listing, scripts and pub/sub, and prints "ready". Then
+it writes until its input ends, and reports its failures and its longest pause. The tests fetch the libraries
+from npm, the Go proxy and Maven, so only `make torture` runs them.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ PROGRAMS = {
     "jedis": ("java", _MAVEN, "java -cp lib/* Story.java jedis"),
     "lettuce": ("java", _MAVEN, "java -cp lib/* Story.java lettuce"),
 }
-"""Directory, command that prepares, and command that runs."""
+"""For each library: its directory, the build command and the run command."""
 
 Program = tuple[Path, list[str]]
 
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param(name, marks=needs(one[1].split()[0])) for name, one in PROGRAMS.items()],
+    params=[pytest.param(name, marks=needs(commands[1].split()[0])) for name, commands in PROGRAMS.items()],
 )
 def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Program:
     return prepared(tmp_path_factory, *PROGRAMS[request.param])
@@ -60,56 +60,56 @@ def prepared(tmp_path_factory: pytest.TempPathFactory, source: str, prepare: str
 
 @contextmanager
 def writing(program: Program, *arguments: object) -> Iterator[dict[str, int]]:
-    """Run a program. The result has its figures after the end of the ``with``."""
+    """Run a program. The yielded dict is filled with its statistics when the ``with`` block exits."""
     directory, command = program
     pipe = subprocess.PIPE
-    figures: dict[str, int] = {}
+    statistics: dict[str, int] = {}
     with subprocess.Popen(
         [*command, *map(str, arguments)], cwd=directory, stdin=pipe, stdout=pipe
     ) as process:
         try:
             assert process.stdout is not None
             assert process.stdout.readline() == b"ready\n"
-            yield figures
-            figures |= json.loads(process.communicate(timeout=120)[0])
+            yield statistics
+            statistics |= json.loads(process.communicate(timeout=120)[0])
         finally:
             process.kill()
 
 
 def test_tls_and_a_user(program: Program, tmp_path: Path) -> None:
-    with guarded_node(tmp_path) as (port, ca), writing(program, port, ca, USER, PASSWORD) as figures:
+    with guarded_node(tmp_path) as (port, ca), writing(program, port, ca, USER, PASSWORD) as statistics:
         pass
-    assert figures["failed"] == 0
+    assert statistics["failed"] == 0
 
 
 def test_client_follows_nodes_that_join_die_and_return(program: Program, tmp_path: Path) -> None:
-    with slot_nodes(tmp_path, 4, spares=1) as cluster, writing(program, port_of(cluster[0])) as figures:
+    with slot_nodes(tmp_path, 4, spares=1) as cluster, writing(program, port_of(cluster[0])) as statistics:
         cluster.join(cluster.nodes[4:])
-        began_s = time.monotonic()
+        start_s = time.monotonic()
         wait_for_sets(cluster[4], 200)
-        joined_s = time.monotonic() - began_s
+        joined_s = time.monotonic() - start_s
         cluster[0].kill()
         wait_for_sets(cluster[1], 500)
         cluster[0].start()
-        began_s = time.monotonic()
+        start_s = time.monotonic()
         wait_for_sets(cluster[0], 200)
-        returned_s = time.monotonic() - began_s
-    print(f"\n{program[1][-1]}: {figures}, found in {joined_s:.1f} s, found again in {returned_s:.1f} s")
-    # Some libraries give up on the requests that meet the death of the node.
-    assert figures["failed"] < 50
+        returned_s = time.monotonic() - start_s
+    print(f"\n{program[1][-1]}: {statistics}, found in {joined_s:.1f} s, found again in {returned_s:.1f} s")
+    # Some libraries do not retry the requests that are in flight when the node dies.
+    assert statistics["failed"] < 50
 
 
 @needs("npm")
 @pytest.mark.parametrize("mode", ["pipelines", "singly"])
 @pytest.mark.parametrize("library", ["ioredis5", "ioredis"])
-def test_no_moved_reaches_a_busy_program_of_ioredis_over_a_restart(
+def test_busy_ioredis_program_sees_no_moved_error_during_a_restart(
     library: str, mode: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     program = prepared(tmp_path_factory, "js", "npm install", f"node busy.js {library} {mode}")
     with slot_nodes(tmp_path_factory.mktemp("nodes"), 3) as cluster:
         cluster[0].stop()
         wait_for_maps(cluster)
-        with writing(program, port_of(cluster[1])) as figures:
+        with writing(program, port_of(cluster[1])) as statistics:
             cluster[0].start()
             wait_for_maps(cluster)
             until_s = time.monotonic() + 4
@@ -117,4 +117,4 @@ def test_no_moved_reaches_a_busy_program_of_ioredis_over_a_restart(
                 wait_for_sets(cluster[1], 100)
             if mode == "singly":
                 wait_for_sets(cluster[0], 200)
-    assert figures["failed"] == 0
+    assert statistics["failed"] == 0

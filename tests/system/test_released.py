@@ -1,8 +1,8 @@
-"""Data that an earlier version stored opens whole, and moves on like any other.
+"""Data stored by an earlier version opens without loss, and can be rebalanced like any other.
 
-``released/470053b`` has the directories of three nodes, stopped in order, as that commit wrote them: sixty
-keys and some deletes in database 0, two keys in database 1, sixteen partitions. Later releases are built,
-and write their directories during the test.
+``released/470053b`` has the directories of three gracefully stopped nodes, as that commit wrote them: sixty
+keys and some deletes in database 0, two keys in database 1, sixteen partitions. Later releases are built, and
+write their directories during the test.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ KEYS = [b"key:%d" % number for number in range(60)]
 VALUES = [b"value of %d" % number if number % 7 else NIL for number in range(60)]
 
 
-def test_directories_of_470053b_open_whole_and_take_a_fourth_node(tmp_path: Path) -> None:
+def test_directories_of_470053b_open_without_loss_and_rebalance_to_a_fourth_node(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path / "cluster", 3, options=OPTIONS)
     for node in cluster.nodes:
         shutil.copytree(RELEASED / "470053b" / node.name, node.directory)
     with cluster:
-        # Their addresses are others now, so each needs a seed to find them.
+        # The addresses have changed, so each node needs seeds to find the others.
         for node in cluster.nodes:
             cluster.seed_from(node, *cluster.nodes)
         cluster.start()
@@ -73,8 +73,10 @@ def stored_at(node: ClusterNode) -> dict[object, object]:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS, WITH_HOMES, WITH_FAILBACK])
-def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str, tmp_path: Path) -> None:
-    """They have all types, groups, fields that expire, a bucket that is together, a cache and a placement."""
+def test_directories_of_a_release_open_without_loss_and_rebalance_to_a_fourth_node(
+    commit: str, tmp_path: Path
+) -> None:
+    """With all types, consumer groups, field TTLs, a single-partition bucket, a cache and token placement."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16", "--placement", "tokens"])
     for node in cluster.nodes:
         node.tree = built(commit)
@@ -97,7 +99,7 @@ def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str,
         before = stored_at(first)
         assert before["placement"] == "tokens"
         assert all(len(before[database][1]) > 20 for database in BUCKETS)
-        # One directory is left as a crash leaves it.
+        # One directory is left in the state after a crash.
         last.kill()
         replace_all(cluster, None)
         for node in cluster.nodes:

@@ -28,9 +28,11 @@ def test_study_finds_that_c3_cuts_the_tail_with_less_traffic_than_hedging(monkey
 
 def test_real_node_tries_several_primaries_of_a_key(tmp_path):
     """By default a node forwards all reads of a key to the same primary."""
-    points = tomllib.loads((EXAMPLE / "pyproject.toml").read_text())["project"]["entry-points"]
+    entry_points = tomllib.loads((EXAMPLE / "pyproject.toml").read_text())["project"]["entry-points"]
     with (
-        installed(tmp_path, {"sadik.policies": {"c3": f"docs.example.{points['sadik.policies']['c3']}"}}),
+        installed(
+            tmp_path, {"sadik.policies": {"c3": f"docs.example.{entry_points['sadik.policies']['c3']}"}}
+        ),
         Cluster.form(tmp_path / "cluster", 4, options=["--replica-selection", "c3"]) as cluster,
     ):
         primaries = cluster.owners(b"key")

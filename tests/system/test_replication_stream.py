@@ -35,7 +35,7 @@ REWRITTEN = """
     SET v (1|2) (IFEQ 1|) | DELEX v IFEQ 1 | MOVE (p|v) 1 | COPY (p|v) copy DB 1 REPLACE
     INCRBYFLOAT float 0.1 | HINCRBYFLOAT floats a 0.1
 """
-"""More commands that a server may send on in another form. Old servers refuse some of them."""
+"""More commands that a server may rewrite for replication. Old servers reject some of them."""
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,8 @@ def logged(directory) -> list[list[bytes]]:
 
 
 def comparable(call, version):
-    """Two databases. A HyperLogLog's bytes may differ, and Redis 6 has no counts in streams."""
+    """The contents of two databases, normalized: HyperLogLog bytes may differ, and Redis 6 has no stream
+    counts."""
     found = {}
     for database in (1, 0):
         call("SELECT", database)
@@ -77,7 +78,7 @@ def assert_equal(ports, call, version, commands) -> None:
         assert pformat(found) == pformat(expected)
 
 
-def test_payloads_that_all_claim_version_6(ports, tmp_path, version):
+def test_restore_payloads_that_all_claim_rdb_version_6(ports, tmp_path, version):
     with server(version, tmp_path) as call:
         fill(call, version)
         commands = []
@@ -88,7 +89,7 @@ def test_payloads_that_all_claim_version_6(ports, tmp_path, version):
 
 
 @pytest.mark.sampled
-def test_the_commands_that_make_each_key(ports, tmp_path, version):
+def test_commands_of_an_aof_rewrite_recreate_each_key(ports, tmp_path, version):
     with server(version, tmp_path, *FLAGS) as call:
         fill(call, version, 100)
         # These commands cannot make a deleted entry pending.
@@ -101,11 +102,13 @@ def test_the_commands_that_make_each_key(ports, tmp_path, version):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("left_out", [(b"MULTI", b"EXEC"), ()], ids=["as the tool", "with MULTI"])
-def test_the_writes_that_a_server_sends_on(ports, tmp_path, version, left_out):
+def test_replicated_writes_of_a_server_give_the_same_contents(ports, tmp_path, version, left_out):
     rng = random.Random(f"{version}/{left_out}")
     walk = Walk(rng, [*FORMS, *NEWER_FORMS], "")
     # Only in Redis 6 does a deleted entry stay pending when it is claimed.
-    forms = [one for one in forms_in(REWRITTEN) if version != "redis-6" or "XAUTOCLAIM" not in one]
+    forms = [
+        template for template in forms_in(REWRITTEN) if version != "redis-6" or "XAUTOCLAIM" not in template
+    ]
     with server(version, tmp_path, *FLAGS, "--stream-node-max-entries", "4") as call:
         fill(call, version)
         call("EVAL", "redis.call('INCR', 'a') redis.call('SELECT', 1) redis.call('RPUSH', 'b', 1)", 0)
@@ -116,14 +119,14 @@ def test_the_writes_that_a_server_sends_on(ports, tmp_path, version, left_out):
             for words in [*walk.block(), [entry if word == "ID" else word for word in form.split()]]:
                 with suppress(ResponseError):
                     call(*words)
-        commands = [one for one in logged(tmp_path) if one[0].upper() not in left_out]
-        # The server gets them, too, because they lack some state of its consumer groups.
+        commands = [command for command in logged(tmp_path) if command[0].upper() not in left_out]
+        # Replay them to the server as well, because they lack some state of its consumer groups.
         replay(int(call("CONFIG", "GET", "port")[1]), commands)
         assert_equal(ports, call, version, commands)
 
 
 @pytest.mark.sampled
-def test_four_nodes_take_the_writes_of_a_queue_in_a_bucket_that_is_together(tmp_path, version):
+def test_four_nodes_accept_the_writes_of_a_queue_in_a_single_partition_bucket(tmp_path, version):
     lines = [f"RPUSH q{number} a b | RPOPLPUSH q{number} work" for number in range(20)]
     if version == "redis-8":
         lines += [f"XADD s {number} a b" for number in range(1, 9)]

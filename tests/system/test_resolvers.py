@@ -50,7 +50,7 @@ def test_clients_get_the_resolved_value(tmp_path: Path) -> None:
         assert "resolver" not in json.loads(reset.stdout)
 
 
-def test_siblings_outlast_backups_and_the_loss_of_the_package(tmp_path: Path) -> None:
+def test_siblings_survive_backups_and_the_removal_of_the_resolver_package(tmp_path: Path) -> None:
     package, backup = tmp_path / "package", tmp_path / "backup"
     package.mkdir()
     (package / "joining.py").write_text("def join(values): return b'+'.join(values)\n")

@@ -1,6 +1,6 @@
 """The restart and upgrade recipes and the preStop hook run as written, on nodes with TLS and users.
 
-Stand-ins replace systemctl and pip. They pass their arguments to the test, which stops and starts the node.
+Stubs replace systemctl and pip. They pass their arguments to the test, which stops and starts the node.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.deep
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PASSWORD = "long and hard to guess"
-STAND_IN = '#!/bin/sh\necho "run $(basename "$0") $*"\nread done\n'
+STUB = '#!/bin/sh\necho "run $(basename "$0") $*"\nread done\n'
 
 
 class Deployment:
@@ -38,7 +38,7 @@ class Deployment:
         (self.directory / "password").write_text(PASSWORD)
         self.bin.mkdir()
         program = f'#!/bin/sh\nexec {sys.executable} -m sadik.cli.main "$@"\n'
-        for name, text in {"sadik": program, "systemctl": STAND_IN, "pip": STAND_IN}.items():
+        for name, text in {"sadik": program, "systemctl": STUB, "pip": STUB}.items():
             (self.bin / name).write_text(text)
             (self.bin / name).chmod(0o755)
         for node in self.nodes:
@@ -97,8 +97,8 @@ class Deployment:
         (nodes,) = (resource for resource in resources if resource["kind"] == "StatefulSet")
         (container,) = nodes["spec"]["template"]["spec"]["containers"]
         variables = {
-            one["name"]: one.get("value", node.name).replace("$(SADIK_NODE_ID)", node.name)
-            for one in container["env"]
+            variable["name"]: variable.get("value", node.name).replace("$(SADIK_NODE_ID)", node.name)
+            for variable in container["env"]
         }
         command = container["lifecycle"]["preStop"]["exec"]["command"]
         return self.start(node, command, SADIK_NODE=f"127.0.0.1:{node.http_port}", **variables)
@@ -147,22 +147,22 @@ def test_the_hook_waits_for_a_restarting_pod_but_not_when_all_pods_are_deleted(d
         finally:
             hook.kill()
     third.stop()
-    with deployment.hook(first) as one, deployment.hook(second) as other:
+    with deployment.hook(first) as first_hook, deployment.hook(second) as second_hook:
         try:
-            for hook in one, other:
+            for hook in first_hook, second_hook:
                 assert hook.wait(60) == 0
                 assert hook.stderr.read().endswith("all running nodes are terminating\n")
         finally:
-            one.kill(), other.kill()
+            first_hook.kill(), second_hook.kill()
 
 
 def test_the_hooks_of_two_deleted_pods_take_turns(deployment):
     assert deployment.sadik("can-stop", "n3", "--wait") == 0
     first, second, _ = deployment.nodes
-    with deployment.hook(first) as one, deployment.hook(second) as other:
+    with deployment.hook(first) as first_hook, deployment.hook(second) as second_hook:
         try:
-            wait_until(lambda: 0 in (one.poll(), other.poll()), 60, "a hook passes")
-            node, waiting = (first, other) if one.poll() == 0 else (second, one)
+            wait_until(lambda: 0 in (first_hook.poll(), second_hook.poll()), 60, "a hook passes")
+            node, waiting = (first, second_hook) if first_hook.poll() == 0 else (second, first_hook)
             assert any(line.endswith(f"; {node.name} has been cleared to stop\n") for line in waiting.stderr)
             assert deployment.sadik("can-stop", "n3") == 1
             assert node.stop() == 0
@@ -171,7 +171,7 @@ def test_the_hooks_of_two_deleted_pods_take_turns(deployment):
             assert waiting.wait(60) == 0
             assert waiting.stdout.read().endswith("can be stopped\n")
         finally:
-            one.kill(), other.kill()
+            first_hook.kill(), second_hook.kill()
 
 
 def test_only_operators_announce_a_stop_and_the_name_is_verified(tmp_path, start_node, capsys):

@@ -1,4 +1,4 @@
-"""One node after another changes its version, there and back, while clients work: nobody notices."""
+"""A rolling upgrade and downgrade under load: only requests in flight to a stopping node fail."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ pytestmark = pytest.mark.deep
 
 
 def has_all_reports(node: ClusterNode) -> bool:
-    return all(one["report"] for one in node.document("GET", "/v1/overview")["nodes"])
+    return all(entry["report"] for entry in node.document("GET", "/v1/overview")["nodes"])
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "commit",
-    [UPGRADED_IN_TURN[0], *(pytest.param(one, marks=pytest.mark.torture) for one in UPGRADED_IN_TURN[1:])],
+    [
+        UPGRADED_IN_TURN[0],
+        *(pytest.param(commit, marks=pytest.mark.torture) for commit in UPGRADED_IN_TURN[1:]),
+    ],
 )
-def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
+def test_upgrade_and_downgrade_under_load(commit: str, tmp_path: Path) -> None:
     released = built(commit)
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
@@ -54,7 +57,7 @@ def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
             load.wait_for(500)
             load.stop()
             for request in load.failed():
-                # It was on its way to a node that stopped.
+                # The request was in flight to a node that stopped.
                 assert request.reply == LOST
                 assert any(
                     request.node == name and began_s <= request.ended_s and request.began_s <= ended_s
@@ -70,8 +73,8 @@ def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_way_back_from_a_bucket_that_was_together(tmp_path: Path) -> None:
-    """The steps of the manual are enough. Until then the released version stays out."""
+def test_downgrade_after_using_a_single_partition_bucket(tmp_path: Path) -> None:
+    """The steps of the manual are enough. Before them, the released version refuses to start."""
     released = built(WITH_EXACT_BUCKETS)
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
     first, *_, last = cluster.nodes
@@ -100,7 +103,7 @@ def test_way_back_from_a_bucket_that_was_together(tmp_path: Path) -> None:
         fill(b"0")
         fill(b"1")
         assert first.request("DELETE", "/v1/buckets/2")[0] < 300
-        # Database 3 gets one coordinator by itself.
+        # Database 3 switches to a single coordinator automatically.
         assert first.pipeline([(b"SELECT", b"3"), *((*script, key, b"sum") for key in keys)])[-1] == b":30"
         assert last.stop() == 0
         last.tree = released
@@ -122,19 +125,19 @@ def test_way_back_from_a_bucket_that_was_together(tmp_path: Path) -> None:
             assert node.pipeline([(b"SELECT", b"1"), (b"SET", node.name.encode(), b"v")])[1] == b"+OK"
 
 
-def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> list[str]:
+def write_until(stop_writing: threading.Event, addresses: list[str], secret: str) -> list[str]:
     """Write one key after the other; returns those that were acknowledged."""
     acknowledged = []
     with SyncClient(addresses, secret=secret) as client:
         for number in count():
-            if is_over.is_set():
+            if stop_writing.is_set():
                 return acknowledged
             key = f"{secret} {number}"
             try:
                 client.put(key, key.encode())
                 acknowledged.append(key)
             except Unavailable as error:
-                # Else it was on its way to a node that stopped.
+                # With ``maybe_applied``, the request was in flight to a node that stopped.
                 if not error.maybe_applied:
                     raise
     raise AssertionError("a count has no end")
@@ -142,8 +145,8 @@ def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> 
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_another_secret_under_load(tmp_path: Path) -> None:
-    """The first round of restarts is an upgrade as well; the client that works on is told between the two."""
+def test_secret_rotation_under_load(tmp_path: Path) -> None:
+    """The first round of restarts is also an upgrade. The client gets the new secret between the rounds."""
     files = {name: tmp_path / name for name in ("old", "new")}
     for name, file in files.items():
         file.write_text(f"the {name} secret of all\n")
@@ -160,13 +163,13 @@ def test_another_secret_under_load(tmp_path: Path) -> None:
         ):
             secret = f"the {known} secret of all"
             with ThreadPoolExecutor(1) as pool:
-                is_over = threading.Event()
-                writer = pool.submit(write_until, is_over, addresses, secret)
+                stop_writing = threading.Event()
+                writer = pool.submit(write_until, stop_writing, addresses, secret)
                 for node in cluster.nodes:
                     node.secret = secret
                     node.options = ["--secret-file", *map(str, options)]
                     replace_version(cluster, node, None)
-                is_over.set()
+                stop_writing.set()
                 acknowledged = writer.result()
             assert len(acknowledged) > 100
             assert (cluster[0].metric("sadik_old_secret_total") > 0) == (known == "old")

@@ -23,7 +23,7 @@ def start(start_node, tmp_path):
 
 
 @pytest.mark.parametrize(("protocol", "processes"), [(2, "1"), (3, "2")])
-def test_it_names_the_master_without_a_password_and_serves_no_data(start, protocol, processes):
+def test_sentinel_port_names_the_master_without_a_password_and_serves_no_data(start, protocol, processes):
     _, port = start(None, "--processes", processes, "--process-ports", "0")
     sentinels = redis.Sentinel([("127.0.0.1", port)], sentinel_kwargs={"protocol": protocol})
     with sentinels.sentinels[0] as sentinel, sentinels.master_for("mymaster", password=SECRET) as master:
@@ -41,11 +41,11 @@ def test_it_names_the_master_without_a_password_and_serves_no_data(start, protoc
             assert listener.get_message(timeout=10)["type"] == "pong"
 
 
-def test_its_password_is_its_own(start):
+def test_sentinel_port_has_a_separate_password(start):
     node, port = start(PASSWORD)
-    for place, password in ((port, None), (port, SECRET), (node.resp_port, PASSWORD)):
+    for target_port, password in ((port, None), (port, SECRET), (node.resp_port, PASSWORD)):
         with (
-            redis.Redis(port=place, password=password, retry=None) as client,
+            redis.Redis(port=target_port, password=password, retry=None) as client,
             pytest.raises(redis.AuthenticationError),
         ):
             client.sentinel_masters()

@@ -1,4 +1,4 @@
-"""A node whose standard error fails: it starts, serves, and stops with the code of a clean stop."""
+"""A node whose standard error is broken still starts, serves, and exits with 0 on a graceful stop."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def pipe_without_reader() -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("spoil", [full, closed, all_closed, pipe_without_reader])
-def test_node_runs_whatever_standard_error_does(tmp_path: Path, spoil: Callable[[], None]) -> None:
-    """And no connection or file of the node gets the number of standard error."""
+def test_node_runs_with_a_broken_standard_error(tmp_path: Path, spoil: Callable[[], None]) -> None:
+    """Also, no socket or data file of the node takes over a standard file descriptor."""
     resp, http, peer = free_ports(3)
     command = [sys.executable, "-m", "sadik.cli.node", "--data", str(tmp_path / "data")]
     for listener, port in (("--resp", resp), ("--http", http), ("--peer", peer)):

@@ -1,4 +1,4 @@
-"""Real processes started from one template: one list of seeds for all, in any order."""
+"""Real nodes started from one configuration template: all have the same seed list, and start in any order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.system.cluster_harness import ClusterNode, free_ports, wait_until
 
 
 def template(directory: Path, count: int, spellings: tuple[str, ...]) -> list[ClusterNode]:
-    """Nodes with the addresses of all as seeds, spelled one way after the other."""
+    """Nodes that have all nodes as seeds, with the host names taken from ``spellings`` in rotation."""
     ports = free_ports(3 * count)
     nodes = [
         ClusterNode(f"n{number + 1}", directory / f"n{number + 1}", *ports[3 * number : 3 * number + 3])
@@ -31,15 +31,17 @@ def sadik(node: ClusterNode, *arguments: str) -> None:
 
 
 @pytest.mark.torture
-def test_ten_nodes_of_one_template_are_one_cluster(tmp_path: Path) -> None:
+def test_ten_nodes_from_one_template_form_one_cluster(tmp_path: Path) -> None:
     """The nodes start in a random order. The first seed starts late, and one waiting node is killed."""
     nodes = template(tmp_path, 10, ("127.0.0.1", "localhost", "[::1]"))
     first, *others = nodes
     try:
         for node in random.sample(others, len(others)):
             node.start(wait=False)
-        waits = f"this node waits for 127.0.0.1:{first.peer_port} (not reached)"
-        wait_until(lambda: all(waits in node.log_tail(1000) for node in others), 60, "all say for whom")
+        wait_message = f"this node waits for 127.0.0.1:{first.peer_port} (not reached)"
+        wait_until(
+            lambda: all(wait_message in node.log_tail(1000) for node in others), 60, "all say for whom"
+        )
         others[4].kill()
         first.start(wait=False)
         others[4].start(wait=False)

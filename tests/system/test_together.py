@@ -1,4 +1,4 @@
-"""An operator grows a cluster whose programs were written for one Redis, and is told what they need."""
+"""An operator grows a cluster whose programs assume a single Redis, and is advised to set ``together``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.system.cluster_harness import Cluster, HttpProblem, wait_until
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(400)]
 
-CURE = "bucket set 0 together=true"
+FIX = "bucket set 0 together=true"
 """A printed command has the options that reach the node between `sadik` and these words."""
 SCRIPT = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 LOCKS = """
@@ -36,30 +36,30 @@ print(json.dumps([int(client.get("count")), client.exists("lock:report")]))
 
 def sadik(node, *arguments, code=0):
     command = [sys.executable, "-m", "sadik.cli.main", "--node", f"{node.host}:{node.http_port}", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert code is None or done.returncode == code, done.stdout + done.stderr
-    return " ".join((done.stdout + done.stderr).split())
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert code is None or result.returncode == code, result.stdout + result.stderr
+    return " ".join((result.stdout + result.stderr).split())
 
 
-def test_the_plan_the_error_and_the_doctor_name_the_command_that_cures(tmp_path):
+def test_the_plan_the_error_and_the_doctor_name_the_command_that_fixes_multi_key_use(tmp_path):
     with Cluster.form(tmp_path, 3) as cluster, redis.Redis(port=cluster[1].resp_port) as client:
         client.mset({f"key:{number}": number for number in range(2000)})
         assert client.eval(SCRIPT, 2, "a", "b") == 2
-        assert CURE not in sadik(cluster[0], "doctor", code=None)
+        assert FIX not in sadik(cluster[0], "doctor", code=None)
         cluster.add().start()
         wait_until(lambda: cluster[0].members().get("n4") == "alive", 30, "n4 is a member")
-        assert CURE in sadik(cluster[0], "join", "n4")
-        with pytest.raises(HttpProblem, match=CURE):
+        assert FIX in sadik(cluster[0], "join", "n4")
+        with pytest.raises(HttpProblem, match=FIX):
             cluster.commit(cluster[0].layout()["version"] + 1)
         cluster.commit(cluster[0].layout()["version"] + 1, force=True)
-        with pytest.raises(redis.ResponseError, match=CURE):
+        with pytest.raises(redis.ResponseError, match=FIX):
             client.eval(SCRIPT, 2, "a", "b")
-        wait_until(lambda: CURE in sadik(cluster[3], "doctor", code=None), 30, "the doctor warns")
+        wait_until(lambda: FIX in sadik(cluster[3], "doctor", code=None), 30, "the doctor warns")
 
-        assert "together yes" in sadik(cluster[3], *CURE.split())
+        assert "together yes" in sadik(cluster[3], *FIX.split())
         assert client.eval(SCRIPT, 2, "a", "b") == 4
         assert (client.dbsize(), client.get("key:1999")) == (2002, b"1999")
-        wait_until(lambda: CURE not in sadik(cluster[3], "doctor", code=None), 30, "the doctor is content")
+        wait_until(lambda: FIX not in sadik(cluster[3], "doctor", code=None), 30, "the doctor is content")
         (shown,) = cluster[0].document("GET", "/v1/overview")["together"]
         assert (shown["bucket"], shown["keys"], len(shown["nodes"]), shown["outgrows"]) == ("0", 2002, 3, "")
 
@@ -69,7 +69,7 @@ def test_the_plan_the_error_and_the_doctor_name_the_command_that_cures(tmp_path)
         assert "no such bucket" in sadik(cluster[2], "bucket", "remove", "0", code=1)
 
 
-def test_a_start_with_more_processes_names_the_bucket(tmp_path):
+def test_a_restart_with_more_processes_warns_about_the_bucket(tmp_path):
     with Cluster.form(tmp_path, 1, options=processes.options(1)) as cluster:
         node = cluster[0]
         with redis.Redis(port=node.resp_port) as client:
@@ -77,10 +77,10 @@ def test_a_start_with_more_processes_names_the_bucket(tmp_path):
         node.stop()
         node.options = processes.options(2)
         node.start()
-        wait_until(lambda: CURE in node.log.read_text(), processes.TIMEOUT_S, "the log warns")
+        wait_until(lambda: FIX in node.log.read_text(), processes.TIMEOUT_S, "the log warns")
 
 
-def test_python_redis_lock_in_an_exact_bucket_that_is_together(tmp_path, tmp_path_factory):
+def test_python_redis_lock_in_a_strongly_consistent_single_partition_bucket(tmp_path, tmp_path_factory):
     library = fetch_package("python-redis-lock==4.0.0", tmp_path_factory.mktemp("lock"))
     with Cluster.form(tmp_path, 3) as cluster:
         sadik(cluster[0], "bucket", "set", "0", "consistent=true", "together=true")

@@ -1,4 +1,4 @@
-"""Real nodes under kill -9, SIGSTOP, splits and damaged disks keep what the simulator checks."""
+"""Real nodes keep the simulator's invariants under kill -9, SIGSTOP, network partitions and disk damage."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ KILLS_PER_HOUR = 500
 
 
 def torture(tmp_path: Path, *options: str) -> str:
-    """Run it; what it has printed."""
+    """Run the torture harness, and return its output."""
     command = [sys.executable, "-m", "tests.system.torture", "--data", str(tmp_path / "torture"), *options]
-    ended = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
-    assert ended.returncode == 0, ended.stdout
-    return ended.stdout
+    result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    assert result.returncode == 0, result.stdout
+    return result.stdout
 
 
 def kills(text: str) -> int:
@@ -55,7 +55,7 @@ def test_a_short_torture_finds_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.torture
 @pytest.mark.timeout(240)
-def test_a_short_torture_of_an_exact_bucket_finds_nothing(tmp_path: Path) -> None:
+def test_a_short_torture_of_a_strongly_consistent_bucket_finds_nothing(tmp_path: Path) -> None:
     text = torture(tmp_path, "--exact", "--minutes", "0.1", "--round-s", "12")
     assert "1 rounds" in text
     assert kills(text) > 0
@@ -87,7 +87,7 @@ def test_an_hour_of_the_campaign_breaks_no_law(tmp_path: Path, capsys: pytest.Ca
 
 @pytest.mark.torture
 @pytest.mark.timeout(5400)
-def test_long_torture_of_an_exact_bucket_finds_nothing(
+def test_long_torture_of_a_strongly_consistent_bucket_finds_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = torture(tmp_path, "--exact", "--minutes", "60")
@@ -105,9 +105,9 @@ def test_long_torture_of_an_exact_bucket_finds_nothing(
         ([("refused", 0, 1), ("done", 2, 3, 2), ("unknown", 4, 5)], "too few increments"),
     ],
 )
-def test_wrong_numbers_of_a_counter_are_found(answers: list[tuple[Any, ...]], text: str) -> None:
-    found = [one.text for one in judge_counter("n", [Outcome(*answer) for answer in answers])]
-    assert [text in one for one in found] == ([True] if text else [])
+def test_counter_checker_finds_impossible_replies(answers: list[tuple[Any, ...]], text: str) -> None:
+    found = [violation.text for violation in judge_counter("n", [Outcome(*answer) for answer in answers])]
+    assert [text in message for message in found] == ([True] if text else [])
 
 
 def test_a_stale_read_and_a_lost_increment_are_found() -> None:
@@ -120,7 +120,7 @@ def test_a_stale_read_and_a_lost_increment_are_found() -> None:
     findings.locked += ["c0", "c1"]
     assert findings.judge(in_file=2) == []
     findings.accesses.append(Access(3, "c1", b"key", "read", 5, 6, seen=(b"old",)))
-    assert [one.invariant for one in findings.judge(in_file=1)] == ["linearizable", "lock"]
+    assert [violation.invariant for violation in findings.judge(in_file=1)] == ["linearizable", "lock"]
 
 
 @pytest.mark.torture
@@ -129,34 +129,34 @@ def test_a_stale_read_and_a_lost_increment_are_found() -> None:
 def test_long_torture_finds_nothing(
     tmp_path: Path, nodes: int, minutes: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The bar: three nodes, an hour, 500 kills."""
+    """The target: three nodes, one hour, 500 kills."""
     text = torture(tmp_path, "--minutes", str(minutes), "--nodes", str(nodes))
     with capsys.disabled():
         print(f"\n{text}")
     assert kills(text) >= KILLS_PER_HOUR * minutes / 60
 
 
-def test_a_path_is_cut_until_the_last_split_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two splits may cut the same path, and the first one to end must not open it."""
-    silent: set[tuple[int, int]] = set()
+def test_a_path_stays_cut_until_the_last_network_partition_heals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two partitions may cut the same path, and the first one to heal must not reopen it."""
+    blackholed: set[tuple[int, int]] = set()
 
     def rule(network: Network, verb: str, path: tuple[int, int]) -> None:
-        assert (verb == "del") is (path in silent), "the system would refuse this"
-        silent.symmetric_difference_update({path})
+        assert (verb == "del") is (path in blackholed), "the system would refuse this"
+        blackholed.symmetric_difference_update({path})
 
     monkeypatch.setattr(Network, "_rule", rule)
     network = Network(3)
     network.cut([(0, 1), (0, 2)])
     network.cut([(0, 1), (1, 0)])
     network.mend([(0, 1), (0, 2)])
-    assert silent == {(0, 1), (1, 0)}
+    assert blackholed == {(0, 1), (1, 0)}
     network.mend([(0, 1), (1, 0)])
-    assert not silent
+    assert not blackholed
     network.cut([(0, 1)])
     network.cut([(0, 1)])
     network.mend()
     network.mend([(0, 1)])
-    assert not silent
+    assert not blackholed
 
 
 class FakeNode(ClusterNode):
@@ -191,8 +191,8 @@ def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Round:
 
 
 @pytest.mark.parametrize("lives", [True, False])
-def test_a_node_that_is_killed_in_its_start_may_have_answered(lives: bool, fake: Round) -> None:
-    """Its run is from the start of the process to its end: Q3 took answers of such nodes for impossible."""
+def test_a_node_that_is_killed_during_startup_may_have_answered(lives: bool, fake: Round) -> None:
+    """A run lasts from process start to exit. Regression: Q3 treated such nodes' answers as impossible."""
     fake._machines.kill("n1")
     fake._machines.start("n1")
     fake.cluster[0].running = lives
@@ -212,7 +212,7 @@ def test_a_node_may_exit_only_to_refuse_a_corrupted_disk(fault: str, last_words:
     assert bool(fake.found) != ((fault, last_words) == ("flip", "CorruptRecord"))
 
 
-def test_a_node_meets_every_fault_and_only_one_loses_data(
+def test_a_round_injects_every_fault_kind_and_only_one_node_loses_data(
     fake: Round, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recording, "_POLL_S", 0.5)
@@ -236,7 +236,7 @@ def test_a_node_meets_every_fault_and_only_one_loses_data(
 
 
 class Sabotaged(Round):
-    """Every disk gets back what it had before the first request, and nobody writes it down."""
+    """Rolls every disk back to its state before the first request, without recording a fault."""
 
     async def run(self, seconds: float) -> Verdict:
         for node in self.cluster.nodes:
@@ -254,13 +254,13 @@ class Sabotaged(Round):
 
 @pytest.mark.deep
 @pytest.mark.timeout(180)
-def test_a_loss_that_nobody_wrote_down_is_found(tmp_path: Path) -> None:
-    """The harness sees what it is there for, and keeps what shows it."""
+def test_an_unrecorded_data_loss_is_detected(tmp_path: Path) -> None:
+    """The harness detects the loss, and keeps the history and the data directories as evidence."""
     run = partial(Sabotaged.run_cluster, network=Network(3), seed=1, nodes=3, round_s=5)
     assert not run_clusters(run, tmp_path, minutes=0.01)
     violations = (tmp_path / "cluster-0" / "round-0.txt").read_text()
     assert re.search("^D2 ", violations, re.MULTILINE)
     with open(tmp_path / "cluster-0" / "round-0.jsonl", "rb") as file:
         history = decode_lines(file)
-    assert all(one.text in violations for one in judge(history))
+    assert all(violation.text in violations for violation in judge(history))
     assert (tmp_path / "cluster-0" / "n3" / "log").is_dir()

@@ -22,11 +22,11 @@ def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Pat
     for node in cluster.nodes:
         node.tree = built(commit)
     acknowledged: list[tuple[bytes, bytes]] = []
-    is_over = threading.Event()
+    stop = threading.Event()
 
     def append(client: int, node: ClusterNode) -> None:
         number = 0
-        while not is_over.wait(0.01):
+        while not stop.wait(0.01):
             number += 1
             token = b"%d.%d" % (client, number)
             # New keys keep the values short.
@@ -34,7 +34,7 @@ def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Pat
             with suppress(OSError, EOFError):
                 replies = node.pipeline([(b"APPEND", key, token + b",") for key in keys])
                 acknowledged.extend(
-                    [(key, token) for key, one in zip(keys, replies, strict=True) if one[:1] == b":"]
+                    [(key, token) for key, reply in zip(keys, replies, strict=True) if reply[:1] == b":"]
                 )
 
     def wait_for_appends() -> None:
@@ -53,7 +53,7 @@ def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Pat
                     wait_until_stoppable(other)
             wait_for_appends()
         finally:
-            is_over.set()
+            stop.set()
         for client in clients:
             client.result()
         found = {key: set(cluster[0].command(b"GET", key).split(b",")) for key in dict(acknowledged)}

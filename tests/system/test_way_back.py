@@ -1,4 +1,4 @@
-"""The manual names each option that a released version refuses, and no other one."""
+"""For downgrades, the manual lists exactly the options that each released version rejects."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def options_of(tree: Path) -> dict[str, Any]:
     """The range and the choices of each flag of ``sadik-node``."""
     environment = os.environ | {"PYTHONPATH": str(tree)}
     printed = subprocess.check_output([sys.executable, "-c", PRINT_OPTIONS], cwd=tree, env=environment)
-    return {f"--{name.replace('_', '-')}": one for name, one in json.loads(printed).items()}
+    return {f"--{name.replace('_', '-')}": limits for name, limits in json.loads(printed).items()}
 
 
 def refused_by(commit: str, tree: Path) -> set[str]:
-    """Flags that a commit lacks or takes fewer numbers for, and flags with a choice that it lacks."""
+    """Flags that a commit lacks or accepts a narrower range for, and flag choices that it lacks."""
     unpack(commit, tree, "sadik")
     earlier, refused = options_of(tree), set()
     for flag, (low, high, choices) in options_of(ROOT).items():

@@ -44,17 +44,17 @@ serve("salt ")
 
 
 def test_forked_workers_open_clients_of_their_own(start_node: NodeStarter, tmp_path: Path) -> None:
-    """Each answers, sees what the others have written, and leaves the parent's client alone."""
+    """Each worker responds, sees the writes of the others, and does not disturb the parent's client."""
     port = start_node().resp_port
     [text] = re.findall(r"^```py\n(import os\n.*?)^```$", PAGE.read_text(), re.M | re.S)
     text, count = re.subn(r'"10\.0\.0\.\d:7379"', f'"127.0.0.1:{port}"', text)
     assert count == 2
     (tmp_path / "application.py").write_text(text)
     (tmp_path / "server.py").write_text(SERVER)
-    # Newer Pythons warn of any fork beside threads.
+    # Newer Pythons warn about any fork in a multi-threaded process.
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "server.py"]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
-    lines = [line.split(" ", 2) for line in ran.stdout.splitlines()]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
+    lines = [line.split(" ", 2) for line in result.stdout.splitlines()]
     assert [status for _, status, _ in lines] == ["200"] * 4
     assert lines[-1][2] == "milk bread tea salt "
     assert len({process for process, _, _ in lines}) == 3

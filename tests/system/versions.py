@@ -1,4 +1,4 @@
-"""Earlier versions of Sadik from the repository, and nodes that change their version."""
+"""Builds earlier versions of Sadik from the repository, and upgrades or downgrades nodes."""
 
 from __future__ import annotations
 

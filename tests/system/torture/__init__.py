@@ -1,5 +1,6 @@
-"""Real node processes under kill -9, SIGSTOP, splits and rotting disks, judged by the simulator's checkers.
+"""Real node processes under kill -9, SIGSTOP, network partitions and disk corruption.
 
-``python -m tests.system.torture --minutes 60``; a short form runs with the other tests of this directory.
-With ``--exact`` the clients use an exact bucket (``exact_rounds.py``).
+The simulator's checkers judge the history. Run ``python -m tests.system.torture --minutes 60``; a short form
+runs with the other system tests. With ``--exact`` the clients use a strongly consistent bucket
+(``exact_rounds.py``).
 """

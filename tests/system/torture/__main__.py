@@ -50,13 +50,13 @@ def torture(
 ) -> None:
     """Real nodes under kill -9, SIGSTOP, splits and damaged disks; exit code 1 if a promise was broken."""
     if ISOLATED not in os.environ:
-        apart = isolation()
-        if apart is not None:
+        unshare_command = isolation()
+        if unshare_command is not None:
             os.environ[ISOLATED] = "1"
-            command = [*apart, sys.executable, "-m", "tests.system.torture", *sys.argv[1:]]
+            command = [*unshare_command, sys.executable, "-m", "tests.system.torture", *sys.argv[1:]]
             os.execvp(command[0], command)
         click.echo("no namespaces on this machine: nothing will be split")
-    place = data or Path(tempfile.mkdtemp(prefix="torture-"))
+    data_root = data or Path(tempfile.mkdtemp(prefix="torture-"))
     network, plans = Network(nodes + SPARES), draw_plans(seed, nodes, acts)
 
     def trial(number: int, directory: Path) -> Generator[Verdict]:
@@ -64,9 +64,9 @@ def torture(
 
     kind = ExactRound if exact else Round
     rounds = partial(kind.run_cluster, network=network, seed=seed, nodes=nodes, round_s=round_s)
-    clean = run_clusters(trial if laws else rounds, place, minutes, keep=keep)
+    clean = run_clusters(trial if laws else rounds, data_root, minutes, keep=keep)
     if clean and data is None and not keep:
-        shutil.rmtree(place)
+        shutil.rmtree(data_root)
     sys.exit(0 if clean else 1)
 
 

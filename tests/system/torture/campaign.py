@@ -15,7 +15,7 @@ from sadik.sim.campaign.verdict import Verdict
 
 
 def run_clusters(
-    run: Callable[[int, Path], Generator[Verdict]], place: Path, minutes: float, *, keep: bool = False
+    run: Callable[[int, Path], Generator[Verdict]], data_root: Path, minutes: float, *, keep: bool = False
 ) -> bool:
     """Run clusters until the time is over. Returns whether all verdicts were clean.
 
@@ -23,28 +23,28 @@ def run_clusters(
         run: Takes a cluster's number and directory, and yields the verdict of each of its rounds.
         keep: Whether to keep all directories, rather than only those of failures.
     """
-    began_s, rounds, violations = time.monotonic(), 0, 0
+    start_s, rounds, violations = time.monotonic(), 0, 0
     counts: Counter[str] = Counter()
     try:
         for number in count():
-            directory = place / f"cluster-{number}"
+            directory = data_root / f"cluster-{number}"
             with closing(run(number, directory)) as verdicts:
                 for verdict in verdicts:
                     verdict.counts.update(f"counted {law}" for law, _ in verdict.counted)
-                    passed_s = time.monotonic() - began_s
-                    print(f"round {verdict.seed}: {len(verdict.violations)} violations; {passed_s:.0f} s")
+                    elapsed_s = time.monotonic() - start_s
+                    print(f"round {verdict.seed}: {len(verdict.violations)} violations; {elapsed_s:.0f} s")
                     findings = [f"{law}: {text}" for law, text in verdict.violations[:10]]
                     for line in count_lines(verdict.counts) + findings:
                         print(f"  {line}", flush=True)
                     rounds, violations = rounds + 1, violations + len(verdict.violations)
                     counts += verdict.counts
-                    if (is_over := passed_s >= 60 * minutes) or not verdict.clean:
+                    if (is_over := elapsed_s >= 60 * minutes) or not verdict.clean:
                         break
             if verdict.clean and not keep:
                 shutil.rmtree(directory)
             if is_over:
                 break
     finally:
-        kept = [f"kept: {path}" for path in sorted(place.glob("cluster-*"))]
+        kept = [f"kept: {path}" for path in sorted(data_root.glob("cluster-*"))]
         print(f"{rounds} rounds: {violations} violations", *count_lines(counts), *kept, sep="\n")
     return not violations

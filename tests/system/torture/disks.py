@@ -26,16 +26,16 @@ def held(node: ClusterNode, keys: Collection[bytes]) -> list[StoredSet]:
     """The version sets of some keys, read from a copy of a node's log. The node may be running.
 
     Raises:
-        SadikError, OSError: The copy is none of a log that can be opened.
+        SadikError, OSError: The copy cannot be opened as a log.
     """
     for attempt in range(_TRIES):
-        with tempfile.TemporaryDirectory(dir=node.directory.parent) as place:
+        with tempfile.TemporaryDirectory(dir=node.directory.parent) as temporary:
             try:
-                copy = Path(place) / "log"
+                copy = Path(temporary) / "log"
                 shutil.copytree(node.directory / "log", copy)
                 return _scan(copy, keys)
             except (SadikError, OSError, shutil.Error):
-                # A node that runs may remove a file meanwhile.
+                # A running node may remove a file during the copy.
                 if not node.running or attempt == _TRIES - 1:
                     raise
     raise AssertionError
@@ -43,7 +43,7 @@ def held(node: ClusterNode, keys: Collection[bytes]) -> list[StoredSet]:
 
 def _scan(directory: Path, keys: Collection[bytes]) -> list[StoredSet]:
     # Slots change the first two bytes of a digest.
-    places = {digest.address_digest(BUCKET, key)[2:]: key for key in keys}
+    key_by_digest = {digest.address_digest(BUCKET, key)[2:]: key for key in keys}
     engine = LogEngine.open(str(directory))
     try:
         bucket = BucketRegistry(engine).get(BUCKET)
@@ -52,7 +52,7 @@ def _scan(directory: Path, keys: Collection[bytes]) -> list[StoredSet]:
         while page := engine.scan(after, _LAST, 1000):
             after = page[-1].digest
             for entry in page:
-                key = places.get(bytes(entry.digest[2:]))
+                key = key_by_digest.get(bytes(entry.digest[2:]))
                 if key is None or entry.space != bucket.space:
                     continue
                 if entry.value is not None and address_of(bytes(entry.name)) != (BUCKET, key):
@@ -68,8 +68,9 @@ def _scan(directory: Path, keys: Collection[bytes]) -> list[StoredSet]:
 def differences(
     sets: Mapping[str, Iterable[StoredSet]], owners: Mapping[bytes, tuple[str, ...]], now_ms: float
 ) -> list[bytes]:
-    """Keys that not all their primaries hold alike; what has expired goes at each node in its own time."""
-    by_node = {node: {one.key: one for one in some} for node, some in sets.items()}
+    """Keys that differ between their primaries. Expired values are ignored; each node drops them
+    separately."""
+    by_node = {node: {stored.key: stored for stored in node_sets} for node, node_sets in sets.items()}
     return [
         key
         for key, primaries in owners.items()
@@ -85,14 +86,13 @@ def _lasting(stored: StoredSet | None, now_ms: float) -> tuple[object, ...]:
 
 
 def flip(directory: Path, rng: random.Random) -> str | None:
-    """Flip one to three bits in one file of records of a closed data directory; which file, None if there is
-    none with anything in it.
-    """
+    """Flip one or three bits in one segment of a closed data directory. Returns the file, or None if all
+    segments are empty."""
     return _damage(directory, "*.segment", rng, rng.choice((1, 1, 3)))
 
 
 def spoil_derived(directory: Path, rng: random.Random) -> str | None:
-    """Damage or remove one of the files that can be made anew; which, or None."""
+    """Damage or remove one derived file, which the node can rebuild. Returns the file, or None."""
     return _damage(directory, "*.keydir", rng, rng.choice((0, 1)))
 
 

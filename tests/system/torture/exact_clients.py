@@ -1,4 +1,4 @@
-"""Clients of an exact bucket, each in a thread of its own, and the checks of their answers."""
+"""Clients of a strongly consistent bucket, each in its own thread, and the checkers of their replies."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from tests.system.cluster_harness import ClusterNode
 REGISTERS: Final = 4
 """Keys that the clients use at a time."""
 ERA_S: Final = 4.0
-"""After so long the clients go on to new registers, because the search grows with the writes of a key."""
+"""The clients switch to new registers at this interval, because the search grows with a key's writes."""
 COUNTERS: Final = 3
 PAIRS: Final = 2
-_LOOKS_FIRST: Final = 0.9
+_LIVE_NODE_SHARE: Final = 0.9
 """The share of requests that avoid nodes which are down or still starting."""
 _PAUSE_S: Final = 0.01
 _TIMEOUT_S: Final = 3.0
@@ -48,12 +48,13 @@ class Outcome(NamedTuple):
 
 
 class Findings:
-    """All that the clients of a round have seen. The threads only append to its lists.
+    """Everything that the clients of a round have observed. The threads only append to its lists.
 
     Attributes:
-        prefix: The start of the round's keys.
-        accesses: Of the registers.
-        increments: By counter. transfers: By pair of keys.
+        prefix: The prefix of the round's keys.
+        accesses: The register operations.
+        increments: The outcomes by counter.
+        transfers: The outcomes by pair of keys.
         locked: The client of each increment in the file.
     """
 
@@ -62,8 +63,8 @@ class Findings:
         self.began_s = time.monotonic()
         self.outcomes: list[str] = []
         self.accesses: list[Access] = []
-        self.increments: dict[str, list[Outcome]] = {f"{prefix}count{it}": [] for it in range(COUNTERS)}
-        self.transfers: dict[str, list[Outcome]] = {f"{{{prefix}pair{it}}}": [] for it in range(PAIRS)}
+        self.increments: dict[str, list[Outcome]] = {f"{prefix}count{index}": [] for index in range(COUNTERS)}
+        self.transfers: dict[str, list[Outcome]] = {f"{{{prefix}pair{index}}}": [] for index in range(PAIRS)}
         self.locked: list[str] = []
         self.violations: list[Violation] = []
 
@@ -78,35 +79,42 @@ class Findings:
 
 
 def judge_registers(accesses: Sequence[Access]) -> Iterator[Violation]:
-    for key, some in by_key(accesses).items():
-        # An unknown write that nobody has seen may count as not applied. It would only slow the search.
-        seen = {None, *(value for one in some for value in one.seen)}
-        verdict = is_linearizable([one for one in some if one.end < inf or one.value in seen])
+    for key, key_accesses in by_key(accesses).items():
+        # A write with an unknown outcome that no read saw can count as not applied. Omit it to speed up the
+        # search.
+        seen = {None, *(value for access in key_accesses for value in access.seen)}
+        verdict = is_linearizable(
+            [access for access in key_accesses if access.end < inf or access.value in seen]
+        )
         if not verdict:
             text = "is not linearizable" if verdict is False else "is too hard for the search"
             yield Violation("linearizable", f"the history of {key!r} {text}", (), key)
 
 
 def judge_counter(key: str, outcomes: Sequence[Outcome]) -> Iterator[Violation]:
-    """Each increment must get a number of its own, in the order of time, and with no gap unexplained."""
-    done = sorted((outcome for outcome in outcomes if outcome.name == "done"), key=lambda one: one.reply)
+    """Each increment must return a unique number, in real-time order, and with no unexplained gap."""
+    done = sorted(
+        (outcome for outcome in outcomes if outcome.name == "done"), key=lambda increment: increment.reply
+    )
     unknown = [outcome.start for outcome in outcomes if outcome.name == "unknown"]
     number, latest_start = 0, -inf
-    for place, one in enumerate(done, 1):
-        if one.reply <= number:
-            yield Violation("counter", f"{key} has given {one.reply} twice")
-        elif one.end < latest_start:
-            yield Violation("counter", f"{key} has given {one.reply} before a smaller number was asked for")
-        elif one.reply > place + sum(start < one.end for start in unknown):
-            yield Violation("counter", f"{key} has reached {one.reply} with too few increments")
+    for rank, increment in enumerate(done, 1):
+        if increment.reply <= number:
+            yield Violation("counter", f"{key} has given {increment.reply} twice")
+        elif increment.end < latest_start:
+            yield Violation(
+                "counter", f"{key} has given {increment.reply} before a smaller number was asked for"
+            )
+        elif increment.reply > rank + sum(start < increment.end for start in unknown):
+            yield Violation("counter", f"{key} has reached {increment.reply} with too few increments")
         else:
-            number, latest_start = one.reply, max(latest_start, one.start)
+            number, latest_start = increment.reply, max(latest_start, increment.start)
             continue
         return
 
 
 class Client:
-    """Asks a random node each time, and never repeats a request by itself."""
+    """Sends each request to a random node, and never retries automatically."""
 
     def __init__(self, name: str, nodes: Sequence[ClusterNode], findings: Findings, seed: str) -> None:
         self.name = name
@@ -134,7 +142,9 @@ class Client:
             link.close()
 
     def _ask(self, request: Callable[[redis.Redis], Any]) -> Outcome:
-        serving = [node for node in self._nodes if node.serves] if self._rng.random() < _LOOKS_FIRST else []
+        serving = (
+            [node for node in self._nodes if node.serves] if self._rng.random() < _LIVE_NODE_SHARE else []
+        )
         node = self._rng.choice(serving or self._nodes)
         link, start = self._links[node.name], time.monotonic()
         name, reply = "refused", None
@@ -154,7 +164,7 @@ class Client:
         self._findings.outcomes.append(name)
         return Outcome(name, start, time.monotonic(), reply)
 
-    def _fresh(self) -> bytes:
+    def _unique_value(self) -> bytes:
         return f"{self.name}:{next(self._serial)}".encode()
 
     # Registers, counters and transactions.
@@ -189,13 +199,13 @@ class Client:
         return outcome
 
     def _write(self, key: str) -> None:
-        value = self._fresh() if self._rng.random() < 0.8 else None
+        value = self._unique_value() if self._rng.random() < 0.8 else None
         words = ("DEL", key) if value is None else ("SET", key, value)
         self._note(key, self._ask(lambda link: link.execute_command(*words)), "write", value, None)
 
     def _swap(self, key: str) -> None:
         """Replace the value that this client has seen last. A swap that fails is a read."""
-        expected, value = self._last.get(key) or None, self._fresh()
+        expected, value = self._last.get(key) or None, self._unique_value()
         words = (
             ("SET", key, value, "NX", "GET") if expected is None else ("EVAL", _SWAP, 1, key, expected, value)
         )
@@ -226,15 +236,15 @@ class Client:
     # The lock.
 
     def count_in_file(self, path: Path, is_over: threading.Event) -> None:
-        """Increment the number in a file under redis-py's lock, again and again.
+        """Repeatedly increment the number in a file under redis-py's lock.
 
         The lock has no expiry, because clocks step. So a client releases each lock that has one of its own
-        tokens, also after a request whose outcome it never heard.
+        tokens, even after a request with an unknown outcome.
         """
-        key, own = f"{self._findings.prefix}lock", f"{self.name}:".encode()
+        key, token_prefix = f"{self._findings.prefix}lock", f"{self.name}:".encode()
 
         def release(link: redis.Redis) -> None:
-            if (token := link.get(key)) is not None and token.startswith(own):
+            if (token := link.get(key)) is not None and token.startswith(token_prefix):
                 try:
                     Lock(link, key).do_release(token)
                 except redis.exceptions.LockNotOwnedError:
@@ -242,10 +252,13 @@ class Client:
                     return
 
         while not is_over.wait(self._rng.uniform(0, 2 * _PAUSE_S)):
-            if self._ask(lambda link: Lock(link, key).acquire(blocking=False, token=self._fresh())).reply:
+            if self._ask(
+                lambda link: Lock(link, key).acquire(blocking=False, token=self._unique_value())
+            ).reply:
                 number = int(path.read_text())
                 time.sleep(_PAUSE_S)
-                # A file that is replaced can be read at any time, so a broken lock shows as a lost increment.
+                # The file is replaced atomically and is always readable, so a broken lock shows as a lost
+                # increment.
                 (new := path.with_suffix(f".{self.name}")).write_text(str(number + 1))
                 new.replace(path)
                 self._findings.locked.append(self.name)

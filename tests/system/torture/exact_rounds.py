@@ -1,4 +1,4 @@
-"""A round on an exact bucket. Clocks step too, and every answer must fit into one order."""
+"""A round on a strongly consistent bucket. Clocks step too, and all replies must be linearizable."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LOCKERS: Final = 3
 
 
 class ExactRound(Round):
-    """Makes database 0 exact, and uses registers, counters, transactions and a lock in it."""
+    """Makes database 0 strongly consistent, and uses registers, counters, transactions and a lock in it."""
 
     lanes = (*Round.lanes, CLOCKS)
 
@@ -41,18 +41,20 @@ class ExactRound(Round):
         path = self.cluster.directory / "counter"
         path.write_text("0")
         seed = f"{self._seed}/{self.number}"
-        clients = [Client(f"c{it}", self.cluster.nodes, findings, seed) for it in range(WORKERS + LOCKERS)]
+        clients = [
+            Client(f"c{index}", self.cluster.nodes, findings, seed) for index in range(WORKERS + LOCKERS)
+        ]
         with ThreadPoolExecutor(len(clients)) as pool:
-            works = [pool.submit(client.work, is_over) for client in clients[:WORKERS]]
-            works += [pool.submit(client.count_in_file, path, is_over) for client in clients[WORKERS:]]
+            futures = [pool.submit(client.work, is_over) for client in clients[:WORKERS]]
+            futures += [pool.submit(client.count_in_file, path, is_over) for client in clients[WORKERS:]]
             try:
                 await self._disturb(seconds)
             finally:
                 is_over.set()
         for name in self._machines.names:
             self._machines.set_clock(name, 0)
-        for work in works:
-            work.result()
+        for future in futures:
+            future.result()
         if await self._heal(End(now_ms())):
             await asyncio.to_thread(self._use_everything, clients[0], findings)
         for client in clients:
@@ -78,11 +80,11 @@ class ExactRound(Round):
         try:
             for request in requests:
                 wait_until(lambda ask=request: ask().name == "done", READY_S, f"{request} is served")
-            owners = self._owners(keys)
+            primaries = self._owners(keys)
 
             def are_equal() -> bool:
                 sets = {node.name: disks.held(node, keys) for node in self.cluster.nodes}
-                assert not (found := disks.differences(sets, owners, now_ms())), found[:5]
+                assert not (found := disks.differences(sets, primaries, now_ms())), found[:5]
                 return True
 
             wait_until(are_equal, EQUAL_S, "replicas are equal", every_s=0.3)

@@ -1,8 +1,7 @@
-"""A network of its own for the nodes of one run, whose paths can be cut one way.
+"""A private network for the nodes of one run, whose paths can be cut in one direction.
 
-Each node lives in a network namespace behind a router, which is the namespace that the harness itself runs
-in; what it drops is silence on both sides, as on a cut cable. All namespaces end with the harness, and with
-them every process.
+Each node runs in a network namespace behind a router, which is the namespace of the harness itself. The
+router drops packets silently, like a cut cable. All namespaces and their processes end with the harness.
 """
 
 from __future__ import annotations
@@ -15,15 +14,15 @@ from pathlib import Path
 from typing import Final
 
 ISOLATED: Final = "TORTURE_ISOLATED"
-"""This variable tells a process that it may make namespaces of its own."""
+"""This variable tells a process that it may create its own namespaces."""
 
-_APART: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
+_UNSHARE: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 _PROBE: Final = "mount -t tmpfs none /run && ip link set lo up && ip netns add probe && ip rule add blackhole"
 
 
 def isolation() -> list[str] | None:
     """The command prefix under which ``Network`` works; None if this machine does not allow it."""
-    command = [*_APART, *(() if os.geteuid() == 0 else ("--user", "--map-root-user"))]
+    command = [*_UNSHARE, *(() if os.geteuid() == 0 else ("--user", "--map-root-user"))]
     try:
         probe = subprocess.run([*command, "sh", "-c", _PROBE], capture_output=True, timeout=20)
     except (OSError, subprocess.TimeoutExpired):
@@ -41,7 +40,8 @@ class Network:
     def __init__(self, count: int) -> None:
         self.can_split = ISOLATED in os.environ
         self._count = count
-        # The number of splits that cut each path. Splits overlap, so a path opens only after the last one.
+        # The number of network partitions that cut each path. They overlap, so a path opens only after the
+        # last.
         self._cut: Counter[tuple[int, int]] = Counter()
         if self.can_split:
             self._build()
@@ -55,14 +55,15 @@ class Network:
         return ["ip", "netns", "exec", f"host{number}"] if self.can_split else []
 
     def cut(self, paths: Iterable[tuple[int, int]]) -> None:
-        """From now on nothing goes from the first to the second of a pair, until each cut of it is mended."""
+        """Drop all packets from the first to the second host of each pair, until every cut of it is
+        undone."""
         for path in paths:
             if not self._cut[path]:
                 self._rule("add", path)
             self._cut[path] += 1
 
     def mend(self, paths: Iterable[tuple[int, int]] | None = None) -> None:
-        """Take back one cut of each of these paths, or all cuts."""
+        """Undo one cut of each of these paths, or all cuts."""
         for path in list(self._cut if paths is None else paths):
             if not self._cut[path]:
                 continue

@@ -1,4 +1,4 @@
-"""One round: clients work on keys of its own and the nemesis does harm; then all is healed, read, judged."""
+"""One round: clients use fresh keys while the nemesis injects faults; then heal, read all keys and check."""
 
 from __future__ import annotations
 
@@ -46,20 +46,19 @@ ROUNDS_PER_CLUSTER: Final = 3
 CLIENTS: Final = 3
 """The number of clients for each workload. All use the same keys."""
 ERA_S: Final = 15.0
-"""After so long every workload goes on to new keys: what a checker does grows with the square of a key's
-writes."""
+"""Workloads switch to new keys at this interval, because checking is quadratic in the writes of a key."""
 RATE: Final = 12.0
-"""Operations a second of one client."""
+"""Operations per second of one client."""
 REQUEST_TIMEOUT_MS: Final = 2000
 EQUAL_S: Final = 90.0
 READY_S: Final = 60.0
 SKEW_MS: Final = 20
-"""All nodes have one clock, which they look at a little earlier or later than the harness."""
+"""All nodes share one clock, but read it slightly earlier or later than the harness."""
 MEMORY_MIB_MAX: Final = 512
 FILES_MAX: Final = 512
 _KEYS: Final = 100
-"""Numbers of keys that one workload may use in one era."""
-_LOOKS_FIRST: Final = 0.9
+"""The size of the key number range that one workload may use in one era."""
+_LIVE_NODE_SHARE: Final = 0.9
 _READS: Final = 8
 _POLL_S: Final = 0.3
 
@@ -68,7 +67,7 @@ OPTIONS: Final = (
     *("--exchange-interval-ms", "3000", "--segment-bytes-max", "1MiB", "--partitions", "64"),
     *("--value-bytes-max", "64KiB", "--set-bytes-max", "512KiB"),
 )
-"""The options of every node. They make exchanges frequent, and segment files small."""
+"""The options of every node. They make anti-entropy frequent, and segment files small."""
 
 
 def now_ms() -> float:
@@ -77,7 +76,7 @@ def now_ms() -> float:
 
 
 class Client(SimClient):
-    """Asks another node where it knows that the one it wants is down, most of the time."""
+    """A client that usually picks another node if it knows that the chosen one is down."""
 
     def __init__(
         self, number: int, journal: OperationJournal, nodes: Sequence[ClusterNode], rng: random.Random
@@ -93,8 +92,8 @@ class Client(SimClient):
         self._rng = rng
 
     async def take(self, step: Step) -> None:
-        """As any client, but for its choice of a node."""
-        if self._rng.random() < _LOOKS_FIRST:
+        """Like ``SimClient.take``, except for the choice of the node."""
+        if self._rng.random() < _LIVE_NODE_SHARE:
             order = [(step.node + further) % len(self._nodes) for further in range(len(self._nodes))]
             up = [number for number in order if self._nodes[number].serves]
             step = replace(step, node=up[0] if up else step.node)
@@ -113,7 +112,7 @@ class Client(SimClient):
 
 
 class Round:
-    """Round ``number`` of a seed on a cluster that is whole."""
+    """Round ``number`` of a seed, on a healthy cluster."""
 
     lanes = (KILLS, OUTAGES)
 
@@ -151,7 +150,7 @@ class Round:
 
     @staticmethod
     def prepare(node: ClusterNode) -> None:
-        """Change a node before its first start. Plain rounds take it as it is."""
+        """A hook to change a node before its first start. It does nothing by default."""
 
     async def run(self, seconds: float) -> Verdict:
         """Run the round with ``seconds`` of faults, and save its history and violations."""
@@ -170,13 +169,13 @@ class Round:
         return Verdict(self.number, findings, counts=self.counts)
 
     async def _exercise(self, seconds: float) -> None:
-        await self._look_at_members()
+        await self._record_members()
         await asyncio.gather(self._work(seconds), self._disturb(seconds))
         end = End(now_ms(), changed_ms=now_ms())
         if await self._heal(end):
             await self._settle(end)
             await self._read_everything()
-            await self._look(end)
+            await self._record_final_state(end)
 
     def _judge(self) -> list[Violation]:
         return judge(self.history)
@@ -210,7 +209,7 @@ class Round:
         return Client(number, self._journal, self.cluster.nodes, self._rng)
 
     async def _work(self, seconds: float) -> None:
-        """Several workloads side by side, era after era."""
+        """Run several workloads concurrently, era after era."""
         loop, rng = asyncio.get_running_loop(), self._rng
         until_s = loop.time() + seconds
         # Only the simulator's witness can check values that are derived from others, as by APPEND.
@@ -223,26 +222,30 @@ class Round:
         era = 0
         while (left_s := until_s - loop.time()) > 0.5:
             era_s = min(ERA_S, left_s)
-            works = []
-            for place, name in enumerate(names):
-                first_key = (1000 * self.number + era * len(names) + place) * _KEYS
+            runs = []
+            for workload_index, name in enumerate(names):
+                first_key = (1000 * self.number + era * len(names) + workload_index) * _KEYS
                 count = int(era_s * RATE * CLIENTS)
                 steps = WORKLOADS[name].draw(
                     rng, count, clients=CLIENTS, nodes=len(self.cluster), horizon_s=era_s
                 )
-                for one in range(CLIENTS):
-                    own = [
+                for client_index in range(CLIENTS):
+                    client_steps = [
                         replace(step, keys=tuple(first_key + key for key in step.keys))
                         for step in steps
-                        if step.client == one
+                        if step.client == client_index
                     ]
-                    works.append(clients[place * CLIENTS + one].run(own, loop.time() + era_s))
-            await asyncio.gather(*works)
+                    runs.append(
+                        clients[workload_index * CLIENTS + client_index].run(
+                            client_steps, loop.time() + era_s
+                        )
+                    )
+            await asyncio.gather(*runs)
             era += 1
         for client in clients:
             client.close()
 
-    def _keys_asked_for(self) -> list[bytes]:
+    def _requested_keys(self) -> list[bytes]:
         return sorted({operation.key for operation in self.history.operations})
 
     # The end.
@@ -263,8 +266,8 @@ class Round:
         return True
 
     async def _settle(self, end: End) -> None:
-        """Wait until all primaries have the same."""
-        owners = await asyncio.to_thread(self._owners, self._keys_asked_for())
+        """Wait until all primaries have converged."""
+        owners = await asyncio.to_thread(self._owners, self._requested_keys())
         end.owners += [Owners(*pair) for pair in owners.items()]
         if await self._equal(end, EQUAL_S):
             end.equal_ms = now_ms()
@@ -295,12 +298,12 @@ class Round:
         return True
 
     async def _read_everything(self) -> None:
-        """Every key from all its replicas, and through each node in turn as an ordinary read."""
+        """Read every key once from all its primaries, and through each other node as an ordinary read."""
         phase = Phase("final", now_ms())
         self.history.add(phase)
         reader = self._client(CLIENTS * len(WORKLOADS))
         count = len(self.cluster)
-        for number, key in enumerate(self._keys_asked_for()):
+        for number, key in enumerate(self._requested_keys()):
             for node in range(count):
                 await self._read(reader, key, (number + node) % count, primaries=3 if node == 0 else 0)
         reader.close()
@@ -316,32 +319,32 @@ class Round:
             Violation("C2", f"{key!r} could not be read after everything was healed: {read.reason}", (), key)
         )
 
-    async def _look(self, end: End) -> None:
+    async def _record_final_state(self, end: End) -> None:
         """Read the final data from each node's disk."""
         # A read repairs a damaged record only after it has answered.
         await self._equal(end, EQUAL_S)
         keys = [owner.key for owner in end.owners]
         for node in self.cluster.nodes:
             end.nodes.append(await asyncio.to_thread(self._node_end, node, keys))
-        await self._look_at_members()
+        await self._record_members()
         self.history.add(end)
 
     def _node_end(self, node: ClusterNode, keys: list[bytes]) -> NodeEnd:
         layout = node.layout()
         sets = disks.held(node, keys)
-        figures = node.metrics()
+        samples = node.metrics()
         names = ("stored_total", "delivered_total", "expired_total", "dropped_total")
-        hints = [int(figures[f"sadik_hints_{name}", ()]) for name in names]
+        hints = [int(samples[f"sadik_hints_{name}", ()]) for name in names]
         return NodeEnd(
             node.name,
             sets,
             layout_digest=str(layout["assignment"]),
             layout_version=layout["version"],
             members=tuple(node["node"] for node in layout["nodes"]),
-            hints=Hints(*hints, present=int(figures["sadik_hints", ()])),
+            hints=Hints(*hints, present=int(samples["sadik_hints", ()])),
         )
 
-    async def _look_at_members(self) -> None:
+    async def _record_members(self) -> None:
         for node in self.cluster.nodes:
             document = await asyncio.to_thread(node.document, "GET", "/v1/members")
             for member in document["members"]:
@@ -351,7 +354,7 @@ class Round:
     # The resources and logs of the nodes.
 
     async def _watch(self) -> None:
-        """Once a second: memory and open files of every node."""
+        """Sample the memory and the open files of every node once per second."""
         while True:
             for node in self.cluster.nodes:
                 if node.running:
@@ -360,14 +363,14 @@ class Round:
 
     def _measure(self, node: ClusterNode) -> None:
         try:
-            figures = {
+            usage = {
                 ("resident MiB", MEMORY_MIB_MAX): node.resident_bytes() / 2**20,
                 ("open files", FILES_MAX): len(list(Path(f"/proc/{node.pid}/fd").iterdir())),
             }
         except (OSError, AssertionError):
             # It has just died.
             return
-        for (name, limit), value in figures.items():
+        for (name, limit), value in usage.items():
             bound = self._bounds.get((name, node.name))
             if bound is None:
                 bound = self._bounds[name, node.name] = Bound(name, 0, limit, node.name)

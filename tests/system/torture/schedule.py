@@ -18,7 +18,7 @@ LOSSES: Final = {"disk_fault": 3, "wipe": 1}
 CLOCKS: Final = {"clock": 1}
 
 _INTERVAL_S: Final = (2.0, 5.0)
-_PATIENT: Final = 0.6
+_WAITING_KILL_SHARE: Final = 0.6
 """The share of kills that wait until all nodes serve, so that there are acknowledged writes to lose."""
 _TIMEOUT_S: Final = 10.0
 _STEPS_MS: Final = (300, 5000, 120_000, 3_600_000)
@@ -35,7 +35,7 @@ class DenseNemesis(Nemesis):
         async def run_lane(lane: Mapping[str, int], rng: random.Random) -> None:
             while True:
                 await asyncio.sleep(rng.uniform(*_INTERVAL_S))
-                if lane is KILLS and rng.random() < _PATIENT:
+                if lane is KILLS and rng.random() < _WAITING_KILL_SHARE:
                     await self._machines.wait_serving(_TIMEOUT_S)
                 if loop.time() > until_s:
                     return
@@ -73,6 +73,6 @@ class DenseNemesis(Nemesis):
 
     async def clock(self, rng: random.Random) -> bool:
         """Step a clock by up to an hour, which only a strongly consistent bucket has to tolerate."""
-        most_ms = rng.choice(_STEPS_MS)
-        self._machines.set_clock(rng.choice(self._machines.names), rng.randint(-most_ms, most_ms))
+        max_step_ms = rng.choice(_STEPS_MS)
+        self._machines.set_clock(rng.choice(self._machines.names), rng.randint(-max_step_ms, max_step_ms))
         return True

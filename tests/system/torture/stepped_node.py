@@ -1,7 +1,7 @@
-"""``sadik-node`` whose clock, memory and links another process can disturb.
+"""``sadik-node`` whose clock, memory usage and links another process can manipulate.
 
-The file that ``VARIABLE`` names holds the clock's offset in milliseconds, the memory that counts as used in
-percent of the limit, and the delay to each host in microseconds. The machine itself stays as it is.
+The file that ``VARIABLE`` names holds the clock's offset in milliseconds, the fake memory usage in percent of
+the limit, and the delay to each host in microseconds. The machine itself is not changed.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ def set_delay(path: Path, host: int, delay_ms: float) -> None:
     _set(path, _DELAYS + host, round(1000 * delay_ms))
 
 
-def _set(path: Path, place: int, number: int) -> None:
+def _set(path: Path, index: int, number: int) -> None:
     """The file never shrinks, because the node has it mapped."""
     path.touch()
     with open(path, "r+b") as file:
         file.truncate(_FILE_BYTES)
-        os.pwrite(file.fileno(), number.to_bytes(8, sys.byteorder, signed=True), 8 * place)
+        os.pwrite(file.fileno(), number.to_bytes(8, sys.byteorder, signed=True), 8 * index)
 
 
 def _delay_links(numbers: memoryview) -> None:
-    """Hold back the writes to other nodes, and the close that follows them, in their order."""
+    """Delay the writes to other nodes, and the close that follows them, without reordering them."""
     from sadik.comms.connection import PLAIN_TRANSPORTS, PeerConnection
 
     PLAIN_TRANSPORTS.clear()
@@ -88,11 +88,11 @@ def main() -> int:
         def wall_ms(self) -> int:
             return super().wall_ms() + numbers[_CLOCK]
 
-    def pretended(watch: MemoryWatch) -> tuple[int, int]:
-        used, most = usage_and_limit(watch)
-        return numbers[_MEMORY] * most // 100 or used, most
+    def fake_usage_and_limit(watch: MemoryWatch) -> tuple[int, int]:
+        used, limit = usage_and_limit(watch)
+        return numbers[_MEMORY] * limit // 100 or used, limit
 
-    process.SystemClock, MemoryWatch._usage_and_limit = SteppedClock, pretended
+    process.SystemClock, MemoryWatch._usage_and_limit = SteppedClock, fake_usage_and_limit
     _delay_links(numbers)
     return node.main()
 

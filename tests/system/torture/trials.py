@@ -40,12 +40,15 @@ class RealBackup:
     """A directory that ``sadik backup`` has written."""
 
     def __init__(self, directory: Path) -> None:
-        self._places = copies_in(SystemFiles(), str(directory))
+        self._copy_paths = copies_in(SystemFiles(), str(directory))
 
     @contextmanager
     def opened(self) -> Iterator[Any]:
         with ExitStack() as stack:
-            yield [[stack.enter_context(opened(f"{place}/{log}")) for place in self._places] for log in LOGS]
+            yield [
+                [stack.enter_context(opened(f"{copy_path}/{log}")) for copy_path in self._copy_paths]
+                for log in LOGS
+            ]
 
 
 class RealMachines:
@@ -79,7 +82,7 @@ class RealMachines:
     def start(self, name: str, option: str = "", *, has_seeds: bool = True) -> None:
         node = self._node(name)
         self._cluster.seed_from(
-            node, *(one for one in self._cluster.nodes if has_seeds and one.process and one is not node)
+            node, *(peer for peer in self._cluster.nodes if has_seeds and peer.process and peer is not node)
         )
         node.options = [*self._cluster.options, *[f"--{option}".replace("_", "-")] * bool(option)]
         node.start(wait=False)
@@ -164,11 +167,11 @@ class RealMachines:
 
 
 def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
-    """Endless plans with all workloads. They go through all kinds of acts before they repeat one."""
+    """An endless sequence of plans with all workloads. Every kind of act is drawn before any repeats."""
     rng, kinds = random.Random(f"real {seed}"), []
     mixed = [name for name, workload in WORKLOADS.items() if workload.weight]
     # These may use the keys of another workload, so each gets its own bucket, as in the simulator.
-    apart = [name for name in WORKLOADS if name not in mixed]
+    isolated = [name for name in WORKLOADS if name not in mixed]
     for number in count(1000 * seed):
         episodes = []
         while (left := acts - sum(len(episode.acts) for episode in episodes)) > 0:
@@ -177,7 +180,7 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
             drawn, kinds = kinds[:size], kinds[size:]
             episodes += episodes_of(rng, drawn)
         buckets = draw_buckets(rng, rng.sample(mixed, len(mixed)))
-        for name in apart:
+        for name in isolated:
             buckets += draw_buckets(rng, [name], name.replace(" ", "_"))
         yield TrialPlan(
             seed=number,
@@ -192,7 +195,7 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
 
 
 def run_real(plan: TrialPlan, directory: Path, network: Network) -> Verdict:
-    """Run one trial. The directory gets the nodes' data and logs, and the story."""
+    """Run one trial. The directory gets the nodes' data and logs, and the event log ``story.txt``."""
     options = ["--secret-file", str(directory / "secret")]
     with Cluster(directory, plan.nodes + SPARES, options=options) as cluster:
         (directory / "secret").write_bytes(SECRET)
@@ -209,9 +212,11 @@ def run_real(plan: TrialPlan, directory: Path, network: Network) -> Verdict:
             node.start()
         cluster.join(founders[1:])
         machines = RealMachines(cluster, network)
-        with open(directory / "story.txt", "w") as story:
-            print(*plan.lines(), sep="\n", file=story)
-            trial = Trial(plan, machines.now_ms, lambda text: print(time.strftime("%T"), text, file=story))
+        with open(directory / "story.txt", "w") as event_log:
+            print(*plan.lines(), sep="\n", file=event_log)
+            trial = Trial(
+                plan, machines.now_ms, lambda text: print(time.strftime("%T"), text, file=event_log)
+            )
             asyncio.run(run_trial(trial, machines))
         network.mend()
         for node in cluster.nodes:
