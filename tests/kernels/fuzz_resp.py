@@ -1,8 +1,8 @@
-"""Hostile input for the RESP parser: valid conversations, damaged as breaks parsers, and cut into pieces.
+"""Fuzz input for the RESP parser: valid command streams that are mutated and cut into pieces.
 
-Everything comes from one seeded generator, so a failing input is named by its seed. Lengths, limits and
-pieces are small enough that limits are really reached. For ``test_resp_hostile.py``: a thousand inputs in
-every test run, a million as a torture test.
+Everything comes from one seeded generator, so a seed identifies a failing input. Lengths, limits and pieces
+are small enough that the limits are reached. ``test_resp_hostile.py`` uses a thousand inputs in every test
+run, and a million as a torture test.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LENGTHS = (
 
 
 class Limits(NamedTuple):
-    """How a parser and its batch are made, and who sends."""
+    """The settings of a parser and its batch, and the state of the client."""
 
     bulk_bytes_max: int = 1 << 20
     request_bytes_max: int = 1 << 21
@@ -51,9 +51,9 @@ def command(*words: bytes) -> bytes:
 
 
 def run(twin: Any, limits: Limits, pieces: list[bytes], rooms: Callable[[], int] = lambda: 1000) -> list[Any]:
-    """All that a parser makes of the pieces, in order: operations, commands, and the error or the bytes left.
+    """Parse the pieces. Return the operations and commands in order, then the error or the buffered bytes.
 
-    The batch is run (its operations are taken over) after every pull; ``rooms`` says how many that may add.
+    The batch is drained after every pull. ``rooms`` returns how many operations a pull may add.
     """
     parser = twin.Parser(limits.bulk_bytes_max, limits.request_bytes_max, limits.arguments_max)
     parser.authenticated = limits.authenticated
@@ -75,7 +75,7 @@ def run(twin: Any, limits: Limits, pieces: list[bytes], rooms: Callable[[], int]
                 assert parser.buffered() == 0
                 return [*events, str(error)]
             if batch is not None:
-                # A call that takes nothing twice in a row, with room, would never end.
+                # Repeated pulls that consume nothing despite free capacity would loop forever.
                 full = full + 1 if result == twin.BATCH_FULL and batch.count == before else 0
                 assert full < 4, "no progress"
                 events += operations(batch)
@@ -93,8 +93,8 @@ def new_batch(twin: Any, limits: Limits) -> Any:
 
 
 def operations(batch: Any) -> list[tuple[int, bytes, bytes, int]]:
-    """The operations in a batch, each checked to lie where its columns say, one after another in the data."""
-    found = []
+    """Return the operations of a batch, and check that their slices are contiguous in its data."""
+    parsed = []
     end = 0
     for i in range(batch.count):
         name, name_bytes, payload, payload_bytes, ttl_ms = (
@@ -114,9 +114,9 @@ def operations(batch: Any) -> list[tuple[int, bytes, bytes, int]]:
         else:
             assert (payload, payload_bytes, ttl_ms) == (0, 0, -1)
         value = bytes(batch.data[payload : payload + payload_bytes])
-        found.append((batch.kinds[i], bytes(batch.data[name : name + name_bytes]), value, ttl_ms))
+        parsed.append((batch.kinds[i], bytes(batch.data[name : name + name_bytes]), value, ttl_ms))
     assert batch.used == end <= batch.bytes_max
-    return found
+    return parsed
 
 
 def inputs(seed: int, count: int) -> list[Input]:
@@ -194,28 +194,28 @@ def damage(rng: random.Random, data: bytes) -> bytes:
     """One flip, deletion, insertion, repetition, truncation, or changed length."""
     if not data:
         return b"*"
-    at = rng.randrange(len(data))
+    offset = rng.randrange(len(data))
     kind = rng.randrange(7)
     if kind == 0:
-        return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
+        return data[:offset] + bytes([data[offset] ^ 1 << rng.randrange(8)]) + data[offset + 1 :]
     if kind == 1:
-        return data[:at] + data[at + rng.randrange(1, 4) :]
+        return data[:offset] + data[offset + rng.randrange(1, 4) :]
     if kind == 2:
-        return data[:at] + rng.choice(ODD_BYTES) + data[at:]
+        return data[:offset] + rng.choice(ODD_BYTES) + data[offset:]
     if kind == 3:
-        stop = at + rng.randrange(40)
-        return data[:stop] + data[at:]
+        stop = offset + rng.randrange(40)
+        return data[:stop] + data[offset:]
     if kind == 4:
-        return data[:at]
+        return data[:offset]
     mark = rng.choice((b"$", b"*"))
-    at = data.find(mark, at)
-    end = data.find(b"\r", at)
-    if at < 0 or end < 0:
+    offset = data.find(mark, offset)
+    end = data.find(b"\r", offset)
+    if offset < 0 or end < 0:
         return data + mark
     number = rng.choice(LENGTHS)
     if rng.random() < 0.02:
         number = b"1" * rng.choice((65535, 65536, 65537))
-    return data[: at + 1] + number + data[end:]
+    return data[: offset + 1] + number + data[end:]
 
 
 def cut(rng: random.Random, data: bytes) -> list[bytes]:

@@ -17,9 +17,8 @@ PARTITION_BITS = 2
 
 
 class View(NamedTuple):
-    """Rows of a table: who should hold the keys of each partition, who is asked, and who coordinates; and who
-    holds them next.
-    """
+    """The rows of a routing table: for each partition its primaries, the nodes that are contacted, and its
+    coordinator. During rebalancing, ``following`` has the next replicas."""
 
     n: int
     primaries: list[list[int]]
@@ -28,7 +27,7 @@ class View(NamedTuple):
     following: View | None = None
     sites: tuple[int, ...] = ()
     local: tuple[int, ...] = ()
-    """The voters and the need of each local quorum, then perhaps those of reads and of the next replicas."""
+    """The voters and the size of each local quorum, optionally also for reads and for the next replicas."""
 
     def table(self, twin: Any, me: int) -> Any:
         rows = ([*chain(*self.primaries)], [*chain(*self.reachable)], self.coordinators)
@@ -43,7 +42,7 @@ class View(NamedTuple):
         return twin.Table(self.n, me, NODES, PARTITION_BITS, *parts, **sites)
 
     def pairs(self, partition: int) -> list[tuple[int, int]]:
-        """Who should hold a partition's keys, and who is asked instead."""
+        """Pair each primary of a partition with the node that is contacted for it."""
         return list(zip(self.primaries[partition], self.reachable[partition], strict=True))
 
 
@@ -76,7 +75,7 @@ def batch_of(twin: Any, case: Case) -> Any:
 
 
 def do_own_part(batch: Any, refused: set[int]) -> None:
-    """The own replica's part between ``route`` and ``ask``: a set for each write, but for those refused."""
+    """Simulate the local replica between ``route`` and ``ask``: store a set for each write not refused."""
     offsets = [0]
     for i in range(batch.count):
         done = i not in refused and batch.routing[i] == columns.HERE
@@ -90,13 +89,13 @@ def do_own_part(batch: Any, refused: set[int]) -> None:
 def started(
     twin: Any, view: View, case: Case, me: int, source: int, are_updates: bool = False
 ) -> tuple[Any, Any, int]:
-    """A batch that was routed and done, and its tally."""
+    """Route a batch and run its local part. Return the batch, its tally and the result of ``route``."""
     batch = batch_of(twin, case)
     tally = twin.Tally(batch, case.stops)
     table = view.table(twin, me)
-    found = tally.route(0, batch.count, table, *case.quorums, source, are_updates, *case.next_quorums)
+    routed = tally.route(0, batch.count, table, *case.quorums, source, are_updates, *case.next_quorums)
     do_own_part(batch, case.refused)
-    return batch, tally, found
+    return batch, tally, routed
 
 
 def check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
@@ -109,11 +108,11 @@ def check_kernels_count_alike(view, case, sites, by_site, me, source, are_update
     case = case._replace(
         quorums=(by_site[0] or r, by_site[1] or w, *others), next_quorums=(by_site[2] or next_w, next_pw)
     )
-    batches, tallies, founds = zip(
+    batches, tallies, routed = zip(
         *(started(twin, view, case, me, source, are_updates) for twin in (native, reference)), strict=True
     )
     shares = [tally.ask(pending) for tally in tallies]
-    assert (shares[0], founds[0]) == (shares[1], founds[1])
+    assert (shares[0], routed[0]) == (shares[1], routed[1])
     assert tallies[0].take() == tallies[1].take()
     rng.shuffle(shares[0])
     for what, _, _, sets, index in shares[0]:
@@ -121,10 +120,10 @@ def check_kernels_count_alike(view, case, sites, by_site, me, source, are_update
             continue
         good = bytes(rng.random() < 0.7 for _ in range(len(index) // 4))
         if what == native.FORWARD:
-            told = [tally.finish(index) for tally in tallies]
+            results = [tally.finish(index) for tally in tallies]
         else:
-            told = [tally.settle(index, sets, good) for tally in tallies]
-        assert told[0] == told[1]
+            results = [tally.settle(index, sets, good) for tally in tallies]
+        assert results[0] == results[1]
         for batch, tally in zip(batches, tallies, strict=True):
             numbers = (tally.missed, tally.reads, tally.writes, tally.waiting)
             lacking = [tally.lacking(i) for i in range(batch.count)]

@@ -1,4 +1,4 @@
-"""The batch: columns of operations, their order on one address, and what the node writes into them."""
+"""The batch: its columns of operations, their order per address, and the results that the node stores."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_batch_takes_operations_up_to_its_limits(twin: Any) -> None:
     "arguments",
     [(2, b"n"), (-1, b"n"), (0, b"n", b"v"), (0, b"n", b"", 1), (1, b"n", b"v", 0), (1, b"n", b"v", -2)],
 )
-def test_only_plain_operations_are_appended(twin: Any, arguments: tuple[Any, ...]) -> None:
+def test_only_well_formed_gets_and_sets_are_appended(twin: Any, arguments: tuple[Any, ...]) -> None:
     batch = twin.Batch()
     with pytest.raises(ValueError, match=r"kind|payload|ttl_ms"):
         batch.append(*arguments)
@@ -83,8 +83,8 @@ def test_limits_out_of_range_are_refused(twin: Any, arguments: tuple[int, int]) 
 
 
 @TWINS
-def test_an_empty_batch_is_one(twin: Any) -> None:
-    """A turn may bring nothing."""
+def test_an_empty_batch_is_valid(twin: Any) -> None:
+    """A turn may have no operations."""
     batch = filled(twin, [])
     assert (batch.count, batch.buckets(), len(batch.set_offsets)) == (0, [], 8)
     assert shown(batch)["numbers"] == (0, 0, 0, 0)
@@ -93,7 +93,7 @@ def test_an_empty_batch_is_one(twin: Any) -> None:
 
 
 @TWINS
-def test_what_there_is_not_is_not_read(twin: Any) -> None:
+def test_an_index_out_of_range_is_refused(twin: Any) -> None:
     batch = filled(twin, [Operation(b"k"), Operation(b"key", b"value")])
     for index in (-1, 2):
         for read in (batch.name, batch.payload, batch.digest, batch.set):
@@ -103,8 +103,8 @@ def test_what_there_is_not_is_not_read(twin: Any) -> None:
 
 @TWINS
 @pytest.mark.parametrize("name", [b"", b"\x00", b"\x01a", b"\x01a\x00", b"\xffa\x00\x01k", b"\x01a\x00\x02k"])
-def test_a_name_that_is_no_address_is_in_no_bucket(twin: Any, name: bytes) -> None:
-    """Read as one, it would reach into what lies behind."""
+def test_a_malformed_name_is_refused_when_buckets_are_listed(twin: Any, name: bytes) -> None:
+    """Parsing it as an address would read beyond its end."""
     batch = twin.Batch()
     batch.append(twin.GET, name)
     batch.link()
@@ -112,8 +112,8 @@ def test_a_name_that_is_no_address_is_in_no_bucket(twin: Any, name: bytes) -> No
         batch.buckets()
 
 
-def test_a_column_that_is_looked_at_does_not_grow() -> None:
-    """The native batch writes where it has made room, and a view of a column keeps it from that."""
+def test_a_batch_cannot_grow_while_a_column_has_a_memoryview() -> None:
+    """The native batch writes only into reserved capacity, and an exported buffer cannot be resized."""
     batch = native.Batch()
     while batch.count < len(batch.kinds):
         assert batch.append(native.GET, NAME)
@@ -130,8 +130,8 @@ def test_a_column_that_is_looked_at_does_not_grow() -> None:
 
 
 @pytest.mark.parametrize("name", [*FILLED, "previous", "flushed_at", "set_offsets"])
-def test_a_column_that_was_made_shorter_is_refused(name: str) -> None:
-    """An assignment to a slice may do it by mistake, and the loops follow pointers."""
+def test_a_truncated_column_is_refused(name: str) -> None:
+    """A slice assignment may shorten a column by mistake, and the native loops use raw pointers."""
     batch = filled(native, [Operation(b"a"), Operation(b"b", b"1")])
     del getattr(batch, name)[-1 if name in ("previous", "flushed_at", "set_offsets") else 0 :]
     for use in (batch.buckets, batch.drop_sets, lambda: batch.pick(b""), lambda: batch.answer(0, 0)):
@@ -145,15 +145,15 @@ def test_a_column_that_was_made_shorter_is_refused(name: str) -> None:
                 use()
 
 
-def test_one_big_value_is_no_reason_to_expect_more() -> None:
-    """New batches take the room that the last ones needed, within reason."""
+def test_one_big_value_does_not_inflate_later_batches() -> None:
+    """New batches preallocate what recent ones needed, up to a limit."""
     big = native.Batch()
     big.append(native.SET, NAME, bytes(1 << 24))
     big.link()
     assert len(native.Batch().data) <= 1 << 20
 
 
-# Order on one address.
+# The order of operations on one address.
 
 
 @TWINS
@@ -168,17 +168,17 @@ def test_operations_are_linked_to_the_latest_write_before_them(twin: Any) -> Non
 
 @TWINS
 def test_digests_that_share_a_half_are_different(twin: Any) -> None:
-    """Tokens of one partition share their first bits; a table that trusted one half would link strangers."""
+    """Tokens of one partition share their first bits, so comparing one half would link unrelated keys."""
     digests = [bytes([high]) * 8 + bytes([low]) * 8 for high in range(4) for low in range(4)]
     assert links(twin, bytes([1] * 16), b"".join(digests))[0] == [-1] * 16
     assert links(twin, bytes([1] * 32), b"".join(digests * 2))[0] == [-1] * 16 + list(range(16))
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=300), st.integers(0, 15))
-def test_twins_link_alike(items: list[tuple[bool, int]], place: int) -> None:
+def test_twins_link_alike(items: list[tuple[bool, int]], position: int) -> None:
     """Digests that differ in one byte only, so that many fall into the same slot of the table."""
     kinds = bytes(kind for kind, _ in items)
-    digests = b"".join(bytes(place) + bytes([number]) + bytes(15 - place) for _, number in items)
+    digests = b"".join(bytes(position) + bytes([number]) + bytes(15 - position) for _, number in items)
     assert links(native, kinds, digests) == links(reference, kinds, digests)
 
 
@@ -192,8 +192,8 @@ def test_twins_link_alike_when_the_table_moves_to_the_heap(count: int) -> None:
 
 
 @TWINS
-def test_nothing_joins_a_linked_batch_and_nothing_works_on_another(twin: Any) -> None:
-    """Its order is known once."""
+def test_a_batch_is_appended_to_only_before_linking_and_read_only_after(twin: Any) -> None:
+    """The order of its operations is computed once."""
     batch = filled(twin, [Operation(b"a")], link=False)
     for use in (lambda: batch.set(0), batch.buckets, batch.drop_sets, lambda: batch.pick(b"")):
         with pytest.raises(ValueError, match="must be called on this batch first"):
@@ -208,8 +208,8 @@ def test_nothing_joins_a_linked_batch_and_nothing_works_on_another(twin: Any) ->
 
 
 @TWINS
-def test_buckets_are_told_once_for_each_stretch(twin: Any) -> None:
-    """Clients of a turn may use several, and come back to one."""
+def test_buckets_are_reported_once_for_each_span(twin: Any) -> None:
+    """The clients of one turn may use several buckets, and return to an earlier one."""
     sent = [(b"0", None), (b"0", b"1"), (b"00", None), (b"1", None), (b"0", None)]
     batch = filled(twin, [Operation(b"k", payload, bucket=bucket) for bucket, payload in sent])
     assert batch.buckets() == [
@@ -221,20 +221,20 @@ def test_buckets_are_told_once_for_each_stretch(twin: Any) -> None:
 
 
 @TWINS
-def test_a_bucket_tells_its_operations_what_holds_there(twin: Any) -> None:
-    """Its time to live is for writes that have none of their own."""
+def test_set_bucket_applies_the_buckets_settings_to_its_operations(twin: Any) -> None:
+    """The bucket's TTL applies only to writes without their own."""
     sent = [Operation(b"a"), Operation(b"a", b"1"), Operation(b"a", b"1", 5), Operation(b"a", b"1")]
     batch = filled(twin, sent)
     batch.set_bucket(0, 3, 7, 2**64 - 1, True, 100)
     batch.set_bucket(3, 4, 8, 1)
-    found = shown(batch)
-    assert (found["spaces"], found["flushed_at"]) == ([7, 7, 7, 8], [2**64 - 1] * 3 + [1])
-    assert (found["newest_only"], found["ttl_ms"]) == ([1, 1, 1, 0], [-1, 100, 5, -1])
+    state = shown(batch)
+    assert (state["spaces"], state["flushed_at"]) == ([7, 7, 7, 8], [2**64 - 1] * 3 + [1])
+    assert (state["newest_only"], state["ttl_ms"]) == ([1, 1, 1, 0], [-1, 100, 5, -1])
     batch.set_bucket(0, 3, 7, 0)
     assert shown(batch)["newest_only"] == [0] * 4
-    for stretch in ((-1, 1), (2, 1), (0, 5)):
+    for span in ((-1, 1), (2, 1), (0, 5)):
         with pytest.raises(ValueError, match="invalid range"):
-            batch.set_bucket(*stretch, 1, 1)
+            batch.set_bucket(*span, 1, 1)
     for numbers in ((-1, 0), (2**32, 0), (0, -1), (0, 2**64)):
         with pytest.raises(OverflowError):
             batch.set_bucket(0, 1, *numbers)
@@ -266,7 +266,7 @@ def test_an_answer_replaces_status_and_value(twin: Any) -> None:
 
 @TWINS
 def test_sets_make_a_batch_of_writes_or_of_merges(twin: Any) -> None:
-    """How the node stores records, and what other nodes sent one by one."""
+    """The node uses these for records that it stores, and for those that other nodes send individually."""
     items = [
         (b"a" * 16, b"\1b\0\1k", b"one"),
         (b"b" * 16, b"\1b\0\1l", b""),
@@ -287,8 +287,8 @@ def test_sets_make_a_batch_of_writes_or_of_merges(twin: Any) -> None:
 
 
 @TWINS
-def test_a_part_of_a_batch_takes_nothing_more(twin: Any) -> None:
-    """It lies on the names and payloads of the whole: what joined it would overwrite them."""
+def test_a_sub_batch_accepts_no_more_operations(twin: Any) -> None:
+    """It shares the names and payloads of its parent, which an append would overwrite."""
     batch = filled(twin, [Operation(b"a", b"1"), Operation(b"b"), Operation(b"a", b"22", 9)])
     for chosen in ([2, 0], []):
         part = batch.pick(int32(chosen))
@@ -302,27 +302,27 @@ def test_a_part_of_a_batch_takes_nothing_more(twin: Any) -> None:
 
 
 @given(st.lists(operations, max_size=10), st.data())
-def test_twins_hold_alike(items: list[Operation], data: st.DataObject) -> None:
-    """Whatever is appended, picked and answered."""
+def test_twins_agree_after_any_appends_picks_and_answers(items: list[Operation], data: st.DataObject) -> None:
     index = int32(data.draw(st.lists(st.integers(0, max(0, len(items) - 1)), max_size=5 * bool(items))))
     answers = data.draw(st.lists(st.tuples(st.integers(-1, 10), st.integers(-1, 7), st.binary(max_size=5))))
     seen = []
     for twin in (native, reference):
         batch = filled(twin, items)
-        told = [outcome(lambda: batch.answer(*answer)) for answer in answers]  # noqa: B023
+        outcomes = [outcome(lambda: batch.answer(*answer)) for answer in answers]  # noqa: B023
         part = batch.pick(index)
         part.link()
-        seen.append((shown(batch), shown(part), batch.buckets(), part.buckets(), told))
+        seen.append((shown(batch), shown(part), batch.buckets(), part.buckets(), outcomes))
     assert seen[0] == seen[1]
 
 
 @given(st.lists(operations, min_size=1, max_size=4), st.sampled_from(["name", "payload"]), st.data())
-def test_slices_that_lie_outside_are_told_alike(
-    items: list[Operation], what: str, data: st.DataObject
-) -> None:
-    # Far outside, or within the shortest data: a batch may have room behind its last name.
-    far = [-(2**63), -1, 1 << 40, 2**63 - 1]
-    numbers = [data.draw(st.sampled_from([0, *far])), data.draw(st.sampled_from([0, 1, 4, *far]))]
+def test_twins_agree_on_out_of_bounds_slices(items: list[Operation], what: str, data: st.DataObject) -> None:
+    # Far out of bounds, or within the shortest data: a batch may have spare capacity after its last name.
+    out_of_bounds = [-(2**63), -1, 1 << 40, 2**63 - 1]
+    numbers = [
+        data.draw(st.sampled_from([0, *out_of_bounds])),
+        data.draw(st.sampled_from([0, 1, 4, *out_of_bounds])),
+    ]
     seen = []
     for twin in (native, reference):
         batch = filled(twin, items)
@@ -344,7 +344,7 @@ def test_searches_of_places_and_deadlines(twin: Any) -> None:
 
 @TWINS
 @pytest.mark.parametrize("count", [1, 2, 4, 8, 9, 65])
-def test_a_batch_shares_nothing_with_ended_ones(twin: Any, count: int) -> None:
+def test_a_batch_shares_no_memory_with_released_ones(twin: Any, count: int) -> None:
     """The columns that outlive their batch keep their content, and later batches begin clean."""
     kinds, digests = bytes([twin.SET]) * count, random.Random(count).randbytes(16 * count)
     expected, kept = shown(linked(reference, kinds, digests)), []

@@ -1,4 +1,4 @@
-"""Both forms of the kernels parse, order and answer the operations with a context alike."""
+"""The native and reference kernels parse, order and answer operations with a context alike."""
 
 from __future__ import annotations
 

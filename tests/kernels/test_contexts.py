@@ -1,4 +1,4 @@
-"""Both forms of the kernel make the same contexts, and refuse the same ones."""
+"""The native and reference kernels encode the same contexts, and refuse the same ones."""
 
 from __future__ import annotations
 

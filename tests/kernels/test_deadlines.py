@@ -1,4 +1,4 @@
-"""Keys by the time at which they are due: none early, none forgotten, the earliest first."""
+"""The deadline heap returns every key when it is due, never earlier, and the earliest first."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEPS = st.lists(
 
 @TWINS
 @given(steps=STEPS)
-def test_keys_come_when_they_are_due_and_once_each(twin, steps):
+def test_each_key_is_returned_once_when_it_is_due(twin, steps):
     heap = twin.Deadlines()
     waiting: list[tuple[int, bytes]] = []
     number = 0
@@ -29,21 +29,21 @@ def test_keys_come_when_they_are_due_and_once_each(twin, steps):
             digests = [(number + i).to_bytes(16, "big") for i in range(len(what))]
             number += len(what)
             heap.add(len(what), b"".join(digests), int64(what))
-            waiting += [(due, one) for due, one in zip(what, digests, strict=True) if due >= 0]
+            waiting += [(due, digest) for due, digest in zip(what, digests, strict=True) if due >= 0]
         else:
             until, count = what
             raw = heap.take(until, count)
             taken = [raw[at : at + 16] for at in range(0, len(raw), 16)]
-            due = {one: at for at, one in waiting}
+            due = {digest: at for at, digest in waiting}
             ready = sorted(at for at, _ in waiting if at <= until)
-            assert [due[one] for one in taken] == ready[:count]
-            waiting = [(at, one) for at, one in waiting if one not in set(taken)]
+            assert [due[digest] for digest in taken] == ready[:count]
+            waiting = [(at, digest) for at, digest in waiting if digest not in set(taken)]
         assert len(heap) == len(waiting)
         assert heap.first == min((at for at, _ in waiting), default=-1)
 
 
 @TWINS
-def test_memory_is_given_back(twin):
+def test_memory_is_released(twin):
     heap = twin.Deadlines()
     for first in range(0, 20_000, 1000):
         digests = b"".join((first + i).to_bytes(16, "big") for i in range(1000))

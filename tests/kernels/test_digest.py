@@ -1,4 +1,4 @@
-"""The digest kernel against its twin, on every code path this processor has."""
+"""The digest kernel against its twin, on every code path that this CPU supports."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ def twin(request: pytest.FixtureRequest) -> Iterator[ModuleType]:
 
 
 def pattern(length: int) -> bytes:
-    """Bytes that repeat only after 251: no block equals its neighbour."""
+    """Bytes with a period of 251, so that no block equals its neighbour."""
     return bytes(i % 251 for i in range(min(length, 251))) * (length // 251 + 1)
 
 
-# Names and digests of addresses as they lie on disks and in messages: these may never change.
+# Names and digests of addresses, as stored on disk and sent in messages. They must never change.
 VECTORS = [
     (b"0", b"k", "0130" + "0001" + "6b", "26566b229db5ecfaacdb285c05253f06"),
     (b"users", b"alice", "057573657273" + "0005" + "616c696365", "5416a1919cdc967283823b6761187325"),
@@ -62,7 +62,7 @@ PUBLISHED = {
 def test_names_and_digests_of_addresses_never_change(
     twin: ModuleType, bucket: bytes, key: bytes, name: str, digest: str
 ) -> None:
-    """Data already stored is found by them, and partitions are cut by them."""
+    """They locate stored data, and determine its partition."""
     assert twin.address_name(bucket, key).hex() == name
     assert twin.address_digest(bucket, key).hex() == digest
 
@@ -116,10 +116,8 @@ def test_every_path_agrees_with_the_package_on_any_input(path: str, data: bytes,
     cuts=st.lists(st.tuples(st.integers(0, 1500), st.integers(0, 1200)), max_size=40),
 )
 @settings(max_examples=60)
-def test_batch_is_the_single_digest_of_each_slice(
-    path: str, data: bytes, cuts: list[tuple[int, int]]
-) -> None:
-    """Short slices go eight at a time, long ones alone, and the last ones must not read beyond the buffer."""
+def test_batch_hashing_equals_hashing_each_slice(path: str, data: bytes, cuts: list[tuple[int, int]]) -> None:
+    """Short slices are hashed eight at a time and long ones singly. The last must not overrun the buffer."""
     starts = array.array("q", [min(start, len(data)) for start, _ in cuts])
     lengths = array.array(
         "q", [min(length, len(data) - start) for start, (_, length) in zip(starts, cuts, strict=True)]
@@ -144,7 +142,7 @@ def test_twins_agree_on_names(address: tuple[bytes, bytes]) -> None:
 
 @given(left=strategies.addresses, right=strategies.addresses)
 def test_name_is_injective(left: tuple[bytes, bytes], right: tuple[bytes, bytes]) -> None:
-    """Else two addresses would be one stored key."""
+    """Otherwise two addresses would share one stored key."""
     assert (native.address_name(*left) == native.address_name(*right)) == (left == right)
 
 
@@ -155,13 +153,13 @@ def test_moving_a_byte_from_bucket_to_key_gives_another_name(twin: ModuleType) -
 
 @pytest.mark.parametrize("length", [1020, 1021, 1022, 1023, 4096, 65535])
 def test_digest_of_a_long_address_is_that_of_its_name(twin: ModuleType, length: int) -> None:
-    """Long names are put together elsewhere than short ones."""
+    """Long names are assembled in a different buffer than short ones."""
     key = pattern(length)[:length]
     assert twin.address_digest(b"a", key) == reference.digest(twin.address_name(b"a", key))
 
 
 @pytest.mark.parametrize("kind", [bytes, bytearray, memoryview, lambda data: array.array("B", data)])
-def test_any_buffer_is_taken(twin: ModuleType, kind: type) -> None:
+def test_any_buffer_type_is_accepted(twin: ModuleType, kind: type) -> None:
     assert twin.digest(kind(b"abc")) == twin.digest(b"abc")
     assert (
         twin.address_name(kind(b"abc"), b"d") == twin.address_name(b"abc", kind(b"d")) == b"\x03abc\x00\x01d"
@@ -216,8 +214,8 @@ def test_malformed_batch_is_refused(twin: ModuleType, case: str) -> None:
         twin.digest_many(count, data, starts, lengths, out)
 
 
-def test_output_over_its_own_offsets_stays_within_bounds(twin: ModuleType) -> None:
-    """A digest written over later offsets makes them wild: they are checked when used, not before."""
+def test_output_that_overlaps_the_offsets_stays_within_bounds(twin: ModuleType) -> None:
+    """A digest written over later offsets corrupts them, so each offset is checked when it is used."""
     shared = bytearray(integers(*[0] * 64))
     with pytest.raises(ValueError, match="out of bounds for"):
         twin.digest_many(32, b"abc", shared, bytes(512), shared)
@@ -238,7 +236,7 @@ def test_unknown_path_is_refused(twin: ModuleType) -> None:
         twin.use_path("mmx")
 
 
-def test_no_argument_is_no_buffer(twin: ModuleType) -> None:
+def test_str_arguments_are_refused(twin: ModuleType) -> None:
     with pytest.raises(TypeError):
         twin.digest("abc")
     with pytest.raises(TypeError):
@@ -250,23 +248,23 @@ TAGGED_KEYS = st.lists(st.sampled_from([b"{", b"}", b"a", b"b", b"x" * 600, b""]
 
 @given(st.lists(st.tuples(st.sampled_from([b"t", b"u", b"tt"]), TAGGED_KEYS), max_size=20))
 def test_tags_decide_the_first_bytes(addresses: list[tuple[bytes, bytes]]) -> None:
-    """In the buckets that are named; elements of a key, whose names are longer, are with it."""
+    """This applies only to the listed buckets. Elements, whose names are longer, stay with their key."""
     names = [reference.address_name(bucket, key) + b"\x01m" * (len(key) % 2) for bucket, key in addresses]
     lengths = array.array("q", map(len, names))
     starts = array.array("q", (sum(lengths[:i]) for i in range(len(names))))
-    found = []
+    results = []
     for twin in (native, reference):
         digests = bytearray(16 * len(names))
         twin.digest_many(len(names), b"".join(names), starts, lengths, digests)
         before = bytes(digests)
         twin.apply_tags(len(names), b"".join(names), starts, lengths, digests, b"\x01t\x02tt")
-        found.append(digests)
+        results.append(digests)
         for i, (bucket, key) in enumerate(addresses):
             tag = key.partition(b"{")[2].partition(b"}")[0] if b"}" in key.partition(b"{")[2] else b""
             is_tagged = bucket != b"u" and 0 < len(tag) < 1000
-            place = reference.address_digest(bucket, tag) if is_tagged else before[16 * i :]
-            assert digests[16 * i : 16 * i + 16] == place[:2] + before[16 * i + 2 : 16 * i + 16]
-    assert found[0] == found[1]
+            tag_digest = reference.address_digest(bucket, tag) if is_tagged else before[16 * i :]
+            assert digests[16 * i : 16 * i + 16] == tag_digest[:2] + before[16 * i + 2 : 16 * i + 16]
+    assert results[0] == results[1]
 
 
 @pytest.mark.parametrize(
@@ -290,15 +288,15 @@ def test_slots_are_those_of_redis(twin: ModuleType, key: bytes, slot: int) -> No
     st.lists(st.tuples(st.sampled_from([b"s", b"t", b"ss"]), TAGGED_KEYS), max_size=20), st.integers(0, 14)
 )
 def test_slots_decide_the_partition_and_nothing_else(addresses: list[tuple[bytes, bytes]], bits: int) -> None:
-    """The other bits stay random, so that keys with one tag do not crowd a part of a table or of a tree."""
+    """The other bits stay random, so that keys with one tag do not cluster in a hash table or a tree."""
     names = [reference.address_name(bucket, key) + b"\x01m" * (len(key) % 2) for bucket, key in addresses]
     lengths = array.array("q", map(len, names))
     starts = array.array("q", (sum(lengths[:i]) for i in range(len(names))))
-    found = []
+    results = []
     for twin in (native, reference):
         digests = bytearray(b"".join(map(twin.name_digest, names)))
         twin.apply_tags(len(names), b"".join(names), starts, lengths, digests, b"\x01t\x00%c\x01s" % bits)
-        found.append(digests)
+        results.append(digests)
         for i, (bucket, key) in enumerate(addresses):
             before, after = map(int.from_bytes, (twin.name_digest(names[i]), digests[16 * i : 16 * i + 16]))
             if bucket == b"s":
@@ -308,7 +306,7 @@ def test_slots_decide_the_partition_and_nothing_else(addresses: list[tuple[bytes
                 )
             elif bucket == b"ss":
                 assert after == before
-    assert found[0] == found[1]
+    assert results[0] == results[1]
 
 
 @given(
@@ -344,21 +342,22 @@ def test_the_digest_of_an_element_follows_from_that_of_its_key(twin: ModuleType,
 
 @pytest.mark.parametrize("bits", [0, 10, 14])
 @pytest.mark.parametrize("generation", [1, 2, 65535, 65536])
-def test_a_generation_keeps_the_partition_and_meets_no_digest_of_the_last_one(
-    bits: int, generation: int
-) -> None:
-    ways = [{}, {"tags": True}, {"slots": True}, {"together": True, "partition": 0}]
-    for way, number in product(ways, range(20)):
+def test_a_new_generation_keeps_the_partition_and_changes_the_digest(bits: int, generation: int) -> None:
+    placements = [{}, {"tags": True}, {"slots": True}, {"together": True, "partition": 0}]
+    for placement, number in product(placements, range(20)):
         name = native.address_name(b"0", b"{t}%d" % number) + b"\1e" * (number % 2)
-        rule = partial(KeyPlacement(1 << bits).rule, b"\x010", BucketProperties(**way))
-        old, new = (native.name_digest(name, rule(one)) for one in (generation - 1, generation))
+        rule = partial(KeyPlacement(1 << bits).rule, b"\x010", BucketProperties(**placement))
+        old, new = (
+            native.name_digest(name, rule(each_generation))
+            for each_generation in (generation - 1, generation)
+        )
         assert new == reference.name_digest(name, rule(generation))
         assert int.from_bytes(old) >> (128 - bits) == int.from_bytes(new) >> (128 - bits)
         assert (old[7] != new[7], old[8:]) == (True, new[8:])
 
 
 @pytest.mark.parametrize("hasher", [None, lambda name: hashlib.sha256(name).digest()[:16]])
-def test_keys_have_the_same_digests_together_as_alone(twin, hasher):
+def test_key_digests_of_a_batch_equal_those_of_single_keys(twin, hasher):
     names = [twin.address_name(b"b", pattern(length)[:length]) for length in (*range(140), 2000)]
     assert twin.key_digests(names, b"", hasher) == b"".join(
         twin.name_digest(name, b"", hasher) for name in names

@@ -1,4 +1,4 @@
-"""The frames kernel against its twin: bytes, streams cut anywhere, and what is refused."""
+"""The frames kernel against its twin: the wire format, streams cut anywhere, and invalid input."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def twin(request: pytest.FixtureRequest) -> ModuleType:
     return module
 
 
-# Bytes as they are on the wire between nodes: these may never change within protocol version 3.
+# The wire format between nodes. It must never change within protocol version 3.
 VECTORS = [
     ([(5, 1, [b""])], "0d000000" + "03000000" + "806cecbd" + "05" + "0100000000000000" + "00000000"),
     (
@@ -48,7 +48,7 @@ def written(module: ModuleType, messages: list[tuple[int, int, list[bytes]]], li
 def test_bytes_of_a_frame_never_change(
     twin: ModuleType, messages: list[tuple[int, int, list[bytes]]], data: str
 ) -> None:
-    """Nodes of one protocol version must understand each other whatever else is new in them."""
+    """Nodes with the same protocol version must understand each other, whatever their releases."""
     assert written(twin, messages).hex() == data
     assert twin.Reader(MAX).feed(bytes.fromhex(data)) == [
         (kind, number, b"".join(parts)) for kind, number, parts in messages
@@ -74,11 +74,11 @@ def test_twins_encode_alike(fields: tuple[int, int, list[bytes]]) -> None:
 def test_twins_join_messages_alike(
     steps: list[tuple[tuple[int, int, list[bytes]], int, bool]], limit: int
 ) -> None:
-    """What is refused for its length or for want of room leaves no trace."""
+    """A message that is refused for its length or for lack of capacity leaves no trace."""
     writers = [module.Writer(limit) for module in (native, reference)]
-    for message, room, take in steps:
-        one, other = [writer.add(*message, room) for writer in writers]
-        assert one is other
+    for message, capacity, take in steps:
+        native_result, reference_result = [writer.add(*message, capacity) for writer in writers]
+        assert native_result is reference_result
         assert writers[0].held_bytes == writers[1].held_bytes
         if take:
             assert writers[0].take() == writers[1].take()
@@ -93,10 +93,10 @@ def test_twins_join_messages_alike(
     limit=st.integers(800, 2000),
     cuts=st.lists(st.integers(0, 2000), max_size=12),
 )
-def test_frames_come_out_as_they_went_in_wherever_the_stream_is_cut(
+def test_frames_round_trip_wherever_the_stream_is_cut(
     sent: list[tuple[int, int, list[bytes]]], limit: int, cuts: list[int]
 ) -> None:
-    """TCP keeps bytes in order and nothing else: any cut may fall into a header or a payload."""
+    """TCP preserves only the order of bytes, so a read may end inside a header or a payload."""
     stream = written(native, sent, limit)
     edges = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
     pieces = [stream[start:stop] for start, stop in itertools.pairwise(edges)]
@@ -126,39 +126,39 @@ def outcome(module: ModuleType, arguments: tuple[int, ...], pieces: list[bytes])
     limits=st.tuples(st.integers(0, 300), st.integers(0, 3), st.integers(0, 300)),
 )
 @settings(max_examples=300)
-def test_twins_judge_damaged_streams_alike(
+def test_twins_agree_on_damaged_streams(
     sent: list[tuple[int, int, list[bytes]]],
     damage: list[tuple[int, int]],
     cut: int,
     limits: tuple[int, int, int],
 ) -> None:
     stream = bytearray(written(native, sent[:2]) + written(native, sent[2:]))
-    for place, bits in damage:
-        stream[place % len(stream)] ^= bits
+    for offset, bits in damage:
+        stream[offset % len(stream)] ^= bits
     cut %= len(stream)
     pieces = [bytes(stream[:cut]), bytes(stream[cut:]), b"more"]
     assert outcome(native, limits, pieces) == outcome(reference, limits, pieces)
 
 
 @given(data=st.binary(max_size=100))
-def test_twins_judge_garbage_alike(data: bytes) -> None:
+def test_twins_agree_on_garbage(data: bytes) -> None:
     assert outcome(native, (MAX,), [data]) == outcome(reference, (MAX,), [data])
 
 
 def test_every_flipped_byte_is_reported(twin: ModuleType) -> None:
-    """TCP's own checksum is made anew by every proxy, over whatever its memory has made of the bytes."""
+    """Every proxy recomputes the TCP checksum, even over bytes that its memory has corrupted."""
     frame = twin.encode(16, 7, (b"payload",))
-    for place in range(len(frame)):
+    for offset in range(len(frame)):
         damaged = bytearray(frame)
-        damaged[place] ^= 0x10
+        damaged[offset] ^= 0x10
         reader = twin.Reader(MAX)
-        # A greater length is found out by the frame behind.
+        # An increased length is detected once the following bytes have arrived.
         with pytest.raises(ProtocolError):
             reader.feed(bytes(damaged) + frame + bytes(MAX))
 
 
 def sealed(messages: bytes) -> bytes:
-    """A frame whose checksum is right, whatever is in it."""
+    """A frame with a valid checksum and arbitrary content."""
     covered = len(messages).to_bytes(4, "little") + bytes((reference.VERSION, 0, 0, 0))
     return covered + reference._crc32c(covered + messages).to_bytes(4, "little") + messages
 
@@ -180,7 +180,7 @@ HEAD = b"\x10" + bytes(8)
 def test_frame_that_is_not_made_of_messages_is_refused(
     twin: ModuleType, messages: bytes, text: str, cut: int
 ) -> None:
-    """A sender's bug, as its checksum is right: its end must not be read as memory behind the frame."""
+    """The checksum is valid, so this is a sender's bug. The reader must not read beyond the frame."""
     reader = twin.Reader(MAX)
     frame = sealed(messages)
     assert reader.feed(frame[:cut]) == []
@@ -189,7 +189,7 @@ def test_frame_that_is_not_made_of_messages_is_refused(
 
 
 def test_frame_is_cut_where_it_would_become_too_long(twin: ModuleType) -> None:
-    """The first messages can be worked on while the others come; a long message has a frame of its own."""
+    """The first messages can be processed while the others arrive. A long message gets its own frame."""
     writer = twin.Writer(100_000)
     lengths = [30_000, 30_000, 30_000, 100_000, 1, 2]
     for length in lengths:
@@ -210,19 +210,19 @@ BAD_HEADERS = {
 
 
 @pytest.mark.parametrize("case", BAD_HEADERS)
-def test_header_is_judged_before_its_payload_comes(twin: ModuleType, case: str) -> None:
-    """Else a stranger could make a node wait for, and keep, what it will refuse anyway."""
-    place, value, text = BAD_HEADERS[case]
+def test_header_is_validated_before_its_payload_arrives(twin: ModuleType, case: str) -> None:
+    """Otherwise an unknown peer could make a node wait for and buffer data that it will refuse anyway."""
+    offset, value, text = BAD_HEADERS[case]
     header = bytearray(twin.encode(16, 7, (b"x" * 100,))[:25])
-    header[place] = value
+    header[offset] = value
     reader = twin.Reader(MAX)
     assert reader.feed(bytes(header[:24])) == []
     with pytest.raises(ProtocolError, match=text):
         reader.feed(bytes(header[24:]))
 
 
-def test_node_that_speaks_tls_is_told_apart(twin: ModuleType) -> None:
-    """Its operator has forgotten one of the two."""
+def test_peer_that_speaks_tls_is_recognized(twin: ModuleType) -> None:
+    """The operator has enabled TLS on only one of the two nodes."""
     for length in (200, 517, 1700):
         hello = b"\x16\x03\x01" + length.to_bytes(2, "big") + b"\x01\0" + (length - 4).to_bytes(2, "big")
         with pytest.raises(ProtocolError, match="speaks TLS, and this node does not"):
@@ -232,8 +232,8 @@ def test_node_that_speaks_tls_is_told_apart(twin: ModuleType) -> None:
     assert len(twin.Reader(MAX).feed(data)) == 1
 
 
-def test_stream_that_failed_goes_on_failing(twin: ModuleType) -> None:
-    """Where the next frame begins is not known any more."""
+def test_stream_that_failed_keeps_failing(twin: ModuleType) -> None:
+    """The start of the next frame is no longer known."""
     reader = twin.Reader(MAX)
     with pytest.raises(ProtocolError):
         reader.feed(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -242,14 +242,14 @@ def test_stream_that_failed_goes_on_failing(twin: ModuleType) -> None:
     assert reader.held_bytes == 0
 
 
-def test_longest_payload_is_taken_and_one_byte_more_is_not(twin: ModuleType) -> None:
+def test_longest_payload_is_accepted_and_one_byte_more_is_refused(twin: ModuleType) -> None:
     assert twin.Reader(10).feed(twin.encode(16, 7, (b"x" * 10,))) == [(16, 7, b"x" * 10)]
     with pytest.raises(ProtocolError, match="24 bytes exceeds the limit of 23"):
         twin.Reader(10).feed(twin.encode(16, 7, (b"x" * 11,)))
 
 
-def test_greetings_have_a_limit_of_their_own(twin: ModuleType) -> None:
-    """Who is not known yet may send little, and the first frame behind the greetings is any frame."""
+def test_handshake_frames_have_their_own_size_limit(twin: ModuleType) -> None:
+    """An unauthenticated peer may send only small frames. The normal limit applies after the handshake."""
     hello, long = twin.encode(2, 0, (b"x" * 10,)), twin.encode(16, 7, (b"x" * 1000,))
     reader = twin.Reader(MAX, 2, 10)
     assert [frame.kind for frame in reader.feed(hello + hello + long)] == [2, 2, 16]
@@ -260,7 +260,7 @@ def test_greetings_have_a_limit_of_their_own(twin: ModuleType) -> None:
 
 
 def test_reader_holds_about_what_has_arrived() -> None:
-    """Whatever length a header claims, memory is taken as the bytes come."""
+    """Whatever length a header claims, memory is allocated only as the bytes arrive."""
     length = 64 << 20
     reader = native.Reader(length)
     header = native.encode(16, 7, (b"",))[4:]
@@ -282,13 +282,13 @@ def test_long_payload_in_many_pieces(twin: ModuleType) -> None:
 
 
 @pytest.mark.parametrize("kind", [bytes, bytearray, memoryview, lambda data: array.array("B", data)])
-def test_any_buffer_is_taken(twin: ModuleType, kind: type) -> None:
+def test_any_buffer_type_is_accepted(twin: ModuleType, kind: type) -> None:
     frame = twin.encode(16, 7, [kind(b"abc"), kind(b"")])
     assert frame == twin.encode(16, 7, (b"abc",))
     assert twin.Reader(MAX).feed(kind(frame)) == [(16, 7, b"abc")]
 
 
-def test_payload_is_the_receivers_own(twin: ModuleType) -> None:
+def test_payload_is_copied_from_the_input_buffer(twin: ModuleType) -> None:
     data = bytearray(twin.encode(16, 7, (b"abc",)))
     (frame,) = twin.Reader(MAX).feed(data)
     data[:] = bytes(len(data))
@@ -308,7 +308,7 @@ BAD_FRAMES = {
 
 
 @pytest.mark.parametrize("case", BAD_FRAMES)
-def test_what_fits_in_no_frame_is_refused(twin: ModuleType, case: str) -> None:
+def test_unencodable_message_is_refused(twin: ModuleType, case: str) -> None:
     kind, request_id, parts, error = BAD_FRAMES[case]
     with pytest.raises(error):
         twin.encode(kind, request_id, parts)
@@ -326,7 +326,7 @@ def test_limits_out_of_range_are_refused(
 
 
 def test_frames_unpack_and_compare_like_tuples(twin: ModuleType) -> None:
-    """Handlers take them apart or read fields, as is clearer."""
+    """Handlers unpack them or read their fields, whichever is clearer."""
     (frame,) = twin.Reader(MAX).feed(twin.encode(16, 7, (b"abc",)))
     assert isinstance(frame, twin.Frame)
     assert frame == twin.Frame(16, 7, b"abc") == (16, 7, b"abc")
@@ -335,7 +335,7 @@ def test_frames_unpack_and_compare_like_tuples(twin: ModuleType) -> None:
 
 
 class Receiver:
-    """An inbox, and a stream into it whose own messages and errors are kept."""
+    """An inbox, and a stream that feeds it. The stream's control messages and errors are recorded."""
 
     def __init__(self, module: ModuleType) -> None:
         self.own: list[list[tuple[int, int, bytes]]] = []
@@ -354,60 +354,67 @@ messages = st.lists(st.tuples(st.sampled_from([5, 6, 15, 16, 17, 144, 255]), st.
 
 
 @given(reads=st.lists(st.tuples(messages, st.sampled_from(["", "take", "open", "end", "break"])), max_size=8))
-def test_twins_share_out_the_input_of_a_link_alike(
+def test_twins_dispatch_the_input_of_a_link_alike(
     reads: list[tuple[list[tuple[int, int]], str]],
 ) -> None:
     seen = []
     for module in (native, reference):
-        one = Receiver(module)
+        receiver = Receiver(module)
         taken = []
-        for found, then in reads:
-            one.stream.receive(written(native, [(kind, number, [b"x"]) for kind, number in found]))
-            match then:
+        for batch, action in reads:
+            receiver.stream.receive(written(native, [(kind, number, [b"x"]) for kind, number in batch]))
+            match action:
                 case "take":
-                    taken.append(one.inbox.take())
+                    taken.append(receiver.inbox.take())
                 case "open":
-                    one.stream.open(one.inbox, "n1", 1)
+                    receiver.stream.open(receiver.inbox, "n1", 1)
                 case "end":
-                    one.stream.end()
+                    receiver.stream.end()
                 case "break":
-                    one.stream.receive(bytes(100))
-        taken.append(one.inbox.take())
+                    receiver.stream.receive(bytes(100))
+        taken.append(receiver.inbox.take())
         seen.append(
-            (taken, one.own, one.errors, one.wakes, one.stream.delivered, one.stream.traffic.frames_in)
+            (
+                taken,
+                receiver.own,
+                receiver.errors,
+                receiver.wakes,
+                receiver.stream.delivered,
+                receiver.stream.traffic.frames_in,
+            )
         )
     # The two kernels have different Frame classes, which never compare equal.
     assert repr(seen[0]) == repr(seen[1])
 
 
-def test_inbox_hands_out_batches_by_kind_and_the_rest_with_lanes(twin: ModuleType) -> None:
-    """One call a turn: it is woken by the first message, and by the first one after that turn."""
-    one = Receiver(twin)
-    other = twin.Stream(MAX, 0, 0, one.own.append, one.errors.append)
-    one.stream.open(one.inbox, "n1", 0)
-    other.open(one.inbox, "n2", 1)
-    one.stream.receive(written(twin, [(144, 1, [b""]), (40, 2, [b"a"]), (16, 3, [b"b"])]))
+def test_inbox_groups_gathered_kinds_and_returns_the_rest_with_their_lanes(twin: ModuleType) -> None:
+    """The inbox wakes its owner once per turn: on the first message, and on the first one after a take."""
+    receiver = Receiver(twin)
+    other = twin.Stream(MAX, 0, 0, receiver.own.append, receiver.errors.append)
+    receiver.stream.open(receiver.inbox, "n1", 0)
+    other.open(receiver.inbox, "n2", 1)
+    receiver.stream.receive(written(twin, [(144, 1, [b""]), (40, 2, [b"a"]), (16, 3, [b"b"])]))
     other.receive(written(twin, [(16, 4, [b"c"])]))
-    assert one.wakes == 1
-    assert one.inbox.take() == (
+    assert receiver.wakes == 1
+    assert receiver.inbox.take() == (
         [(16, [("n1", (16, 3, b"b")), ("n2", (16, 4, b"c"))]), (144, [("n1", (144, 1, b""))])],
         [("n1", 0, (40, 2, b"a"))],
     )
-    assert one.inbox.take() == ([], [])
+    assert receiver.inbox.take() == ([], [])
     other.receive(written(twin, [(16, 5, [b""])]))
-    assert one.wakes == 2
-    assert one.own == one.errors == []
+    assert receiver.wakes == 2
+    assert receiver.own == receiver.errors == []
 
 
-def test_control_messages_go_to_the_link_with_all_that_came_beside_them(twin: ModuleType) -> None:
-    """It answers its own and delivers the others, so that their order stays."""
-    one = Receiver(twin)
-    one.stream.open(one.inbox, "n1", 0)
-    one.stream.receive(written(twin, [(16, 1, [b""]), (5, 2, [b""])]))
-    assert one.own == [[(16, 1, b""), (5, 2, b"")]]
-    assert one.wakes == one.stream.delivered == 0
-    one.stream.deliver(one.own[0][:1])
-    assert one.inbox.take()[0] == [(16, [("n1", (16, 1, b""))])]
+def test_control_messages_go_to_the_link_with_all_messages_of_the_same_read(twin: ModuleType) -> None:
+    """The link handles the control messages and delivers the others, which preserves their order."""
+    receiver = Receiver(twin)
+    receiver.stream.open(receiver.inbox, "n1", 0)
+    receiver.stream.receive(written(twin, [(16, 1, [b""]), (5, 2, [b""])]))
+    assert receiver.own == [[(16, 1, b""), (5, 2, b"")]]
+    assert receiver.wakes == receiver.stream.delivered == 0
+    receiver.stream.deliver(receiver.own[0][:1])
+    assert receiver.inbox.take()[0] == [(16, [("n1", (16, 1, b""))])]
 
 
 def test_kind_is_gathered_once(twin: ModuleType) -> None:

@@ -1,4 +1,4 @@
-"""Kernels that make digests take another hash in the place of BLAKE3."""
+"""Kernels that compute digests accept another hash function instead of BLAKE3."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ def test_keys_elements_and_tags_get_their_digests_from_the_hasher(digest):
         bucket, tag = rng.choice((b"plain", b"t")), rng.choice((b"", b"a", b"b"))
         key = digest.address_name(bucket, b"{%b}%b" % (tag, b"k" * rng.choice((0, 1, 2000))))
         name = key + rng.choice((b"", b"\x01", b"\x02field"))
-        place = sha256(key)[:16] if name == key else sha256(key)[:8] + sha256(name)[:8]
+        expected_digest = sha256(key)[:16] if name == key else sha256(key)[:8] + sha256(name)[:8]
         if name != key:
-            assert digest.element_digest(name, sha256(key)[:16], sha256) == place
+            assert digest.element_digest(name, sha256(key)[:16], sha256) == expected_digest
         if tag and bucket == b"t":
-            place = sha256(digest.address_name(bucket, tag))[:2] + place[2:]
-        assert digest.name_digest(name, b"\x01t", sha256) == place
+            expected_digest = sha256(digest.address_name(bucket, tag))[:2] + expected_digest[2:]
+        assert digest.name_digest(name, b"\x01t", sha256) == expected_digest
         names.append(name)
-        expected.append(place)
+        expected.append(expected_digest)
     out = bytearray(16 * len(names))
     digest.name_digests(*columns(names), out, sha256)
     digest.apply_tags(*columns(names), out, b"\x01t", sha256)

@@ -1,5 +1,4 @@
-"""Hints that name a key only: both twins on generated batches, each rule by itself, and bytes that may never
-change."""
+"""Key-only hints: both twins on generated batches, each rule separately, and the stable storage format."""
 
 from __future__ import annotations
 
@@ -23,14 +22,14 @@ STORED, ABSENT, ERROR = range(3)
 
 
 def offsets_of(parts: list[bytes]) -> bytes:
-    places = [0]
+    offsets = [0]
     for part in parts:
-        places.append(places[-1] + len(part))
-    return int64(places)
+        offsets.append(offsets[-1] + len(part))
+    return int64(offsets)
 
 
 def key_of(number: int) -> bytes:
-    """Digests that differ in one of three parts, so that halves of places collide too."""
+    """Digests that differ in one of three parts, so that halves of the hints' digests collide too."""
     return bytes((number & 1,)) * 7 + bytes((number >> 1 & 1,)) * 8 + bytes((number >> 2,))
 
 
@@ -39,13 +38,23 @@ def hint_of(key: bytes, *, stored_ms: int = 5) -> bytes:
 
 
 def arguments(keys: list[bytes], found: list[bytes | None]) -> tuple[Any, ...]:
-    """A batch of keys, with what is stored at their places: a value, nothing, or None for unreadable."""
-    status = bytes(ERROR if one is None else ABSENT if one == b"" else STORED for one in found)
-    data = [one or b"" for one in found]
+    """A batch of keys, with what is stored under their hint digests: a value, b"", or None if unreadable."""
+    status = bytes(ERROR if value is None else ABSENT if value == b"" else STORED for value in found)
+    data = [value or b"" for value in found]
     digests = b"".join(keys)
-    places = reference.places(len(keys), digests, OWNER_HASH)
+    hint_digests = reference.places(len(keys), digests, OWNER_HASH)
     starts, lengths = int64([10 * i for i in range(len(keys))]), int64([3 + i for i in range(len(keys))])
-    return (len(keys), digests, places, status, b"".join(data), offsets_of(data), KEY_VALUE, starts, lengths)
+    return (
+        len(keys),
+        digests,
+        hint_digests,
+        status,
+        b"".join(data),
+        offsets_of(data),
+        KEY_VALUE,
+        starts,
+        lengths,
+    )
 
 
 def outcome(call: Callable[[], Any]) -> Any:
@@ -77,13 +86,13 @@ def batches(draw: st.DrawFn) -> tuple[Any, ...]:
 
 @given(batches())
 def test_twins_sift_alike(batch):
-    """Whatever is stored: the same hints are new, the same are left to the caller."""
+    """Whatever is stored, both report the same hints as new, and leave the same ones to the caller."""
     assert outcome(lambda: native.sift(*batch)) == outcome(lambda: reference.sift(*batch))
 
 
 @given(st.integers(0, 8), st.integers(0, 140), st.integers(0, 12))
-def test_twins_place_alike(count, length, hash_length):
-    """The same places, or the same refusal of what is too short."""
+def test_twins_compute_the_same_hint_digests(count, length, hash_length):
+    """Both also refuse the same short buffers."""
     digests, owner = bytes(range(length)), bytes(range(7, 7 + hash_length))
     results = [outcome(lambda twin=twin: twin.places(count, digests, owner)) for twin in (native, reference)]
     assert results[0] == results[1]
@@ -91,7 +100,7 @@ def test_twins_place_alike(count, length, hash_length):
 
 @given(st.data())
 def test_twins_refuse_alike(data):
-    """Each buffer too short, offsets that go back or leave their buffer: ValueError, and nothing is read."""
+    """A short buffer, or decreasing or out-of-bounds offsets, raise ValueError before anything is read."""
     batch = list(arguments([key_of(1), key_of(2)], [hint_of(key_of(1)), b""]))
     index = data.draw(st.integers(0, 8))
     if index == 0:
@@ -107,8 +116,8 @@ def test_twins_refuse_alike(data):
 
 
 @TWINS
-def test_bytes_of_a_place_are_for_ever(twin):
-    """Hints on a disk are found by them after an upgrade."""
+def test_hint_digests_never_change(twin):
+    """They locate the hints on disk after an upgrade."""
     digests = bytes(range(16)) + b"\xff" * 16
     assert bytes(twin.places(2, digests, OWNER_HASH)).hex() == (
         "a000010203040506a6aaaaaeaeaaaaa6" + "a0ffffffffffffff5e5d5c5b5a595857"
@@ -116,19 +125,19 @@ def test_bytes_of_a_place_are_for_ever(twin):
 
 
 @TWINS
-def test_an_owner_has_one_range_and_a_key_another_place_for_each(twin):
-    """A delivery walks the range of its owner; the same key may be owed to two nodes."""
+def test_hint_digests_share_a_range_per_owner_and_differ_between_owners(twin):
+    """Handoff scans the range of one owner, and the same key may have hints for two nodes."""
     digests = b"".join(key_of(number) for number in range(4))
-    places = bytes(twin.places(4, digests, OWNER_HASH))
+    hint_digests = bytes(twin.places(4, digests, OWNER_HASH))
     other = bytes(twin.places(4, digests, OWNER_HASH[:1] + bytes(15)))
-    assert {places[0], places[16], places[32], places[48]} == {OWNER_HASH[0]}
-    assert len({places[at : at + 16] for at in range(0, 64, 16)}) == 4
-    assert all(places[at : at + 16] != other[at : at + 16] for at in range(0, 64, 16))
+    assert {hint_digests[0], hint_digests[16], hint_digests[32], hint_digests[48]} == {OWNER_HASH[0]}
+    assert len({hint_digests[at : at + 16] for at in range(0, 64, 16)}) == 4
+    assert all(hint_digests[at : at + 16] != other[at : at + 16] for at in range(0, 64, 16))
 
 
 @TWINS
 def test_only_keys_without_a_hint_get_one(twin):
-    """What is there already is neither written again nor given a new age."""
+    """An existing hint is not rewritten, and keeps its age."""
     old, new, broken = key_of(1), key_of(2), key_of(3)
     sifted = twin.sift(*arguments([old, new, broken], [hint_of(old), b"", None]))
     assert sifted.added == 2
@@ -142,8 +151,7 @@ def test_only_keys_without_a_hint_get_one(twin):
 
 
 @TWINS
-def test_of_a_repeated_key_the_first_counts(twin):
-    """A batch that writes one key a hundred times owes it once."""
+def test_a_repeated_key_gets_one_hint_from_its_first_occurrence(twin):
     key = key_of(1)
     sifted = twin.sift(*arguments([key] * 100, [b""] * 100))
     assert sifted.added == 1
@@ -164,14 +172,14 @@ def test_of_a_repeated_key_the_first_counts(twin):
     ],
     ids=["a set", "another key", "both kinds", "version", "another owner", "shorter", "rubbish"],
 )
-def test_what_is_not_just_a_hint_for_the_key_is_left_to_the_caller(twin, found):
-    """The fast path decides nothing but the common case."""
+def test_anything_but_a_matching_key_only_hint_is_left_to_the_caller(twin, found):
+    """The fast path handles only the common case."""
     sifted = twin.sift(*arguments([key_of(1)], [found]))
     assert (sifted.added, sifted.others) == (0, [(key_of(1), 0, 3)])
 
 
-def test_keys_chosen_to_meet_cost_no_more_than_others() -> None:
-    """16 hashes a key put all places into one sixteenth of a table that a client can foresee."""
+def test_keys_chosen_to_collide_are_sifted_quickly() -> None:
+    """With 16 hashes per key, a client could put all hints into one sixteenth of a predictable table."""
     count = 20_000
     bits = (2 * count - 1).bit_length()
     keys = []
@@ -182,7 +190,7 @@ def test_keys_chosen_to_meet_cost_no_more_than_others() -> None:
         word = int.from_bytes(key[7:15], "little")
         if ((word ^ word >> 32) & (1 << bits) - 1) >> bits - 4 == 0:
             keys.append(key)
-    found = arguments(keys, [b""] * count)
+    batch = arguments(keys, [b""] * count)
     started_s = time.process_time()
-    assert native.sift(*found).added == count
+    assert native.sift(*batch).added == count
     assert time.process_time() - started_s < 0.03

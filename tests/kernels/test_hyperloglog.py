@@ -1,4 +1,4 @@
-"""HyperLogLogs: the twins agree, unions are those of the elements, counts are near, damage is refused."""
+"""HyperLogLogs: the twins agree, unions are correct, estimates are close, and corruption is refused."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ def of(*numbers: int) -> bytes:
 
 
 def dense(ranks: dict[int, int]) -> bytes:
-    bits = sum(rank << 6 * place for place, rank in ranks.items())
+    bits = sum(rank << 6 * register for register, rank in ranks.items())
     return b"HYLL\0" + bytes(11) + bits.to_bytes(12288, "little")
 
 
 @TWINS
-def test_begin(twin):
+def test_empty_sketch_and_first_element(twin):
     assert twin.union([]) == (EMPTY, False)
     assert twin.count([]) == twin.count([EMPTY]) == 0
-    one, grew = twin.union([EMPTY], [b"a"])
+    sketch, grew = twin.union([EMPTY], [b"a"])
     assert grew
-    assert twin.union([one], [b"a"]) == (one, False)
-    assert twin.count([one]) == 1
+    assert twin.union([sketch], [b"a"]) == (sketch, False)
+    assert twin.count([sketch]) == 1
 
 
 @given(st.lists(st.lists(st.binary(max_size=40), max_size=60), min_size=1, max_size=4))
@@ -46,8 +46,8 @@ def test_twins_agree_and_order_changes_nothing(groups):
     assert native.count(payloads) == native.count([whole]) == reference.count(payloads)
 
 
-def test_counts_are_near_for_every_size():
-    """The standard error is 0.81 %; the form changes from runs to bits on the way."""
+def test_estimates_are_close_for_every_size():
+    """The standard error is 0.81 %. The encoding changes from sparse to dense on the way."""
     payload, forms = b"", set()
     for size in (10, 100, 1000, 3000, 30_000, 300_000):
         payload = of(*range(size))
@@ -61,18 +61,18 @@ def test_counts_are_near_for_every_size():
 
 @given(st.dictionaries(st.integers(0, 16383), st.integers(1, 63), max_size=40))
 def test_any_registers_are_kept(ranks):
-    """Also ranks that no element can have, and those that runs cannot hold."""
+    """This includes ranks that no element can have, and those that the sparse encoding cannot hold."""
     payload = dense(ranks)
-    made = native.union([payload])[0]
-    assert made == reference.union([payload])[0]
-    assert made[4] == (max(ranks.values(), default=0) <= 32)
-    assert native.union([made])[0] == made
-    assert native.count([made]) == reference.count([payload]) == reference.count([made])
+    encoded = native.union([payload])[0]
+    assert encoded == reference.union([payload])[0]
+    assert encoded[4] == (max(ranks.values(), default=0) <= 32)
+    assert native.union([encoded])[0] == encoded
+    assert native.count([encoded]) == reference.count([payload]) == reference.count([encoded])
 
 
 @TWINS
 def test_full_registers(twin):
-    """Registers that no elements have give a number that a reply can hold."""
+    """Even register values that no elements can produce give a count that fits in a reply."""
     counts = [twin.count([dense(dict.fromkeys(range(16384), rank))]) for rank in (40, 50, 51, 63)]
     assert counts == [pytest.approx(0.72135 * 16384 * 2**40, rel=1e-3), *[2**63 - 1] * 3]
 
@@ -82,7 +82,7 @@ def test_full_registers(twin):
     "payload",
     [b"", b"HYLL", b"HYLL\2" + bytes(30), b"hyll\1" + EMPTY[5:], b"HYLL\0" + bytes(12298), dense({}) + b"\0"],
 )
-def test_other_strings_are_none(twin, payload):
+def test_other_strings_are_not_hyperloglogs(twin, payload):
     assert not twin.is_hyperloglog(payload)
     with pytest.raises(CorruptRecord):
         twin.count([EMPTY, payload])
@@ -103,10 +103,10 @@ def test_twins_read_any_bytes_alike():
     for _ in range(300):
         damaged = bytearray(whole)
         damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
-        found = []
+        results = []
         for twin in (native, reference):
             try:
-                found.append(twin.union([damaged]))
+                results.append(twin.union([damaged]))
             except CorruptRecord:
-                found.append(None)
-        assert found[0] == found[1]
+                results.append(None)
+        assert results[0] == results[1]

@@ -1,4 +1,4 @@
-"""The keydir kernel against its twin, and against the faults of the files under its maps."""
+"""The keydir kernel against its twin, and with I/O faults in its mapped files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from sadik.kernels.reference import keydir as reference
 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 LAST = b"\xff" * 16
-ROOM = 1 << 16
+SEGMENT_BYTES = 1 << 16
 ENTRY = struct.Struct("<16sQIIIB3x")
 
 
@@ -38,13 +38,13 @@ class Residency:
     """Refuses some of the records that the keydir does not know to be cached."""
 
     def __init__(self) -> None:
-        self.cached = bytearray(ROOM // 4096 // 8 + 1)
+        self.cached = bytearray(SEGMENT_BYTES // 4096 // 8 + 1)
 
     def admit(self, offset: int, length: int, key: bytes) -> bool:
         return offset // 4096 % 3 != 0 or (length + key[0]) % 2 == 0
 
 
-class Bench:
+class Harness:
     """One keydir over segments in memory, driven like the engine drives it."""
 
     def __init__(self, twin: ModuleType, partitions: int = 4) -> None:
@@ -58,16 +58,16 @@ class Bench:
     def segment(self) -> int:
         """Attach one more segment."""
         salt = bytes([len(self.views)]) * 16
-        self.views.append(bytearray(ROOM))
+        self.views.append(bytearray(SEGMENT_BYTES))
         self.codecs.append(records.Codec(salt))
         self.ends.append(0)
         self.residencies.append(Residency())
         return int(self.keydir.attach(self.views[-1], salt, 0, self.residencies[-1]))
 
-    def lay(
+    def write_record(
         self, handle: int, key: bytes, value: bytes, space: int = 1, flags: int = 0, seq: int = 0
     ) -> bytes:
-        """Write a record behind the last one; it is not taken in yet."""
+        """Append a record to a segment, without adding it to the keydir."""
         offset = self.ends[handle]
         record = self.codecs[handle].encode(offset, seq or self.seq, key, b"name", value, space, flags)
         self.views[handle][offset : offset + len(record)] = record
@@ -77,7 +77,7 @@ class Bench:
 
     def put(self, handle: int, key: bytes, value: bytes, space: int = 1, flags: int = 0) -> None:
         offset = self.ends[handle]
-        assert self.keydir.put(handle, offset, self.lay(handle, key, value, space, flags)) == 1
+        assert self.keydir.put(handle, offset, self.write_record(handle, key, value, space, flags)) == 1
 
     def entries(self, handle: int) -> bytes:
         """An index of the whole segment."""
@@ -88,7 +88,7 @@ class Bench:
         )
 
     def everything(self, spaces: range) -> Any:
-        """All that can be asked, for comparison."""
+        """The results of all queries, for comparing the twins."""
         keydir = self.keydir
         return (
             len(keydir),
@@ -108,14 +108,14 @@ class Bench:
 
 
 def outcome(call: Any, *arguments: Any) -> Any:
-    """What a call gives, or the class of what it raises."""
+    """The result of a call, or the class of its exception."""
     try:
         return call(*arguments)
     except Exception as error:  # noqa: BLE001
         return type(error)
 
 
-# Digests of three kinds: spread, all alike but for the last byte, and at the ends.
+# Digests of three kinds: evenly spread, equal except for the last byte, and at range boundaries.
 keys = st.one_of(
     st.integers(0, 40).map(digest),
     st.integers(0, 60).map(lambda number: bytes(15) + bytes([number])),
@@ -138,14 +138,14 @@ steps = st.one_of(
 )
 
 
-def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
-    """One step of a generated history; returns what it answered."""
-    keydir = bench.keydir
+def apply_step(harness: Harness, step: tuple[Any, ...], active: int) -> Any:
+    """Apply one step of a generated history, and return its result."""
+    keydir = harness.keydir
     match step:
         case ("put", key, value, space, flags):
-            bench.put(active, key, value, space, flags)
+            harness.put(active, key, value, space, flags)
         case ("remove", key):
-            bench.put(active, key, b"", 0, records.FLAG_REMOVED)
+            harness.put(active, key, b"", 0, records.FLAG_REMOVED)
         case ("flag", key):
             return keydir.flag_unreadable(key)
         case ("mark",):
@@ -153,7 +153,7 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
         case ("scanned", key):
             keydir.mark_scanned(key)
         case ("evict", handle):
-            bench.residencies[handle].cached[0] = 0
+            harness.residencies[handle].cached[0] = 0
         case ("doubt", seq):
             keydir.unverified_below = seq
         case ("retire", space):
@@ -161,23 +161,25 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
         case ("forget", space, chosen):
             keydir.forget(space, chosen)
         case ("sweep", tables):
-            # How many tables a step takes is the native twin's affair: go on to the end.
+            # The number of tables per step is specific to the native twin, so sweep to the end.
             if tables:
                 while keydir.sweep(tables):
                     pass
         case ("damage", place):
-            if bench.ends[active]:
-                bench.views[active][place % bench.ends[active]] ^= 0x10
+            if harness.ends[active]:
+                harness.views[active][place % harness.ends[active]] ^= 0x10
         case ("compact", source):
-            entries = bench.entries(source)
+            entries = harness.entries(source)
             mask = keydir.select(source, entries)
-            data = bytes(bench.views[source][: bench.ends[source]])
+            data = bytes(harness.views[source][: harness.ends[source]])
             chosen = bytes(mark == 1 for mark in mask)
-            moved, *_ = bench.codecs[3].recode(bench.codecs[source], data, 0, entries, chosen, bench.ends[3])
-            base = bench.ends[3]
-            if base + len(moved) <= ROOM:
-                bench.views[3][base : base + len(moved)] = moved
-                bench.ends[3] += len(moved)
+            moved, *_ = harness.codecs[3].recode(
+                harness.codecs[source], data, 0, entries, chosen, harness.ends[3]
+            )
+            base = harness.ends[3]
+            if base + len(moved) <= SEGMENT_BYTES:
+                harness.views[3][base : base + len(moved)] = moved
+                harness.ends[3] += len(moved)
                 return bytes(mask), keydir.move(source, 3, base, moved)
     return None
 
@@ -187,32 +189,34 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
 @example([("put", digest(0), b"a", 1, 0), ("mark",), ("put", digest(0), b"b", 1, 0), ("evict", 1)], 4)
 @example([("put", digest(0), bytes(300), 1, 0), ("damage", 48), ("put", digest(1), bytes(300), 1, 0)], 1)
 def test_twins_agree_on_any_history(history: list[tuple[Any, ...]], partitions: int) -> None:
-    benches = [Bench(twin, partitions) for twin in (native, reference)]
-    for bench in benches:
+    harnesses = [Harness(twin, partitions) for twin in (native, reference)]
+    for harness in harnesses:
         for _ in range(4):
-            bench.segment()
+            harness.segment()
     for number, step in enumerate(history):
-        answers = [outcome(play, bench, step, number * 3 // (len(history) + 1)) for bench in benches]
+        answers = [
+            outcome(apply_step, harness, step, number * 3 // (len(history) + 1)) for harness in harnesses
+        ]
         assert answers[0] == answers[1]
-    assert benches[0].everything(range(6)) == benches[1].everything(range(6))
+    assert harnesses[0].everything(range(6)) == harnesses[1].everything(range(6))
     asked = [digest(number) for number in range(41)] + [bytes(16), LAST]
     packed = b"".join(asked)
     results = [
         (
-            [outcome(bench.keydir.read, key) for key in asked],
-            [bench.keydir.find(key) for key in asked],
-            outcome(bench.keydir.read_many, asked),
-            bench.keydir.read_batch(len(asked), packed, 500),
-            bench.keydir.read_batch(len(asked), packed, 1 << 30),
-            bench.keydir.scan(asked[0], LAST, 5),
-            bench.keydir.scan(bytes(16), b"\x80" * 16, 50),
-            bench.keydir.scan(b"", LAST, 50, 500),
-            [bench.keydir.scan(asked[1], b"\xf0" * 16, 3, 500, space) for space in range(6)],
-            bench.keydir.scan_packed(b"", LAST, 10_000, 1 << 30),
-            bench.keydir.scan_packed(bytes(16), b"\x80" * 16, 5, 1 << 30, (1, 3, 9)),
-            [bench.keydir.scan_packed(b"", LAST, 3, 1 << 30, (2,), dead) for dead in (False, True)],
+            [outcome(harness.keydir.read, key) for key in asked],
+            [harness.keydir.find(key) for key in asked],
+            outcome(harness.keydir.read_many, asked),
+            harness.keydir.read_batch(len(asked), packed, 500),
+            harness.keydir.read_batch(len(asked), packed, 1 << 30),
+            harness.keydir.scan(asked[0], LAST, 5),
+            harness.keydir.scan(bytes(16), b"\x80" * 16, 50),
+            harness.keydir.scan(b"", LAST, 50, 500),
+            [harness.keydir.scan(asked[1], b"\xf0" * 16, 3, 500, space) for space in range(6)],
+            harness.keydir.scan_packed(b"", LAST, 10_000, 1 << 30),
+            harness.keydir.scan_packed(bytes(16), b"\x80" * 16, 5, 1 << 30, (1, 3, 9)),
+            [harness.keydir.scan_packed(b"", LAST, 3, 1 << 30, (2,), dead) for dead in (False, True)],
         )
-        for bench in benches
+        for harness in harnesses
     ]
     assert results[0] == results[1]
 
@@ -236,49 +240,51 @@ loads = st.lists(
 def test_twins_load_the_same_index_in_any_order(
     rows: list[tuple[int, bytes, int, int, int, int, int]], settle: bool
 ) -> None:
-    """Whatever is offered, and whichever record is offered first."""
-    benches = [Bench(twin) for twin in (native, reference)]
+    """The result is the same for any records, loaded in any order."""
+    harnesses = [Harness(twin) for twin in (native, reference)]
     answers: list[Any] = []
-    for bench in benches:
+    for harness in harnesses:
         for _ in range(4):
-            bench.segment()
+            harness.segment()
         answer: list[Any] = []
         for handle, key, seq, offset, length, space, flags in rows:
-            answer.append(bench.keydir.load(handle, ENTRY.pack(key, seq, offset, length, space, flags)))
+            answer.append(harness.keydir.load(handle, ENTRY.pack(key, seq, offset, length, space, flags)))
         packed = b"".join(ENTRY.pack(*row[1:]) for row in rows)
-        answer.append(bench.keydir.select(1, packed))
+        answer.append(harness.keydir.select(1, packed))
         if settle:
-            answer.append(bench.keydir.settle())
-        answer.append(bench.keydir.relocate(2, packed))
-        answers.append((answer, bench.everything(range(5)), [bench.keydir.find(digest(n)) for n in range(9)]))
+            answer.append(harness.keydir.settle())
+        answer.append(harness.keydir.relocate(2, packed))
+        answers.append(
+            (answer, harness.everything(range(5)), [harness.keydir.find(digest(n)) for n in range(9)])
+        )
     assert answers[0] == answers[1]
 
 
 @TWINS
 def test_removal_hides_older_records_that_are_loaded_later(twin: ModuleType) -> None:
-    """Segments come in any order; forgetting a removal before the last one would bring the key back."""
-    bench = Bench(twin)
-    handle = bench.segment()
-    bench.keydir.load(handle, ENTRY.pack(digest(1), 9, 0, 48, 0, records.FLAG_REMOVED))
-    bench.keydir.load(handle, ENTRY.pack(digest(1), 8, 0, 60, 1, 0))
-    assert bench.keydir.settle() == 1
-    assert bench.keydir.find(digest(1)) is None
+    """Segments load in any order, so dropping a removal before the last one would resurrect the key."""
+    harness = Harness(twin)
+    handle = harness.segment()
+    harness.keydir.load(handle, ENTRY.pack(digest(1), 9, 0, 48, 0, records.FLAG_REMOVED))
+    harness.keydir.load(handle, ENTRY.pack(digest(1), 8, 0, 60, 1, 0))
+    assert harness.keydir.settle() == 1
+    assert harness.keydir.find(digest(1)) is None
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("crowds", "middles"), [(0, 256), (1, 256), (40, 256), (1, 1), (40, 2), (5000, 256)])
 def test_hundred_thousand_keys_are_found_scanned_and_removed(crowds: int, middles: int) -> None:
-    """Tables grow many times over; with the elements of a few collections, whose digests begin alike, too.
+    """The tables grow many times, also with the elements of a few collections, whose digests share a prefix.
 
-    Those of their hints have the same byte in the middle, apart from a few.
+    The digests of their hints have the same middle byte, with a few exceptions.
     """
     rng = random.Random(1)
     count = 100_000
-    fronts = [rng.randbytes(8) for _ in range(crowds)]
+    prefixes = [rng.randbytes(8) for _ in range(crowds)]
     # Collections of all sizes, among other keys.
     names = [
         (
-            fronts[rng.randrange(rng.randrange(crowds) + 1)]
+            prefixes[rng.randrange(rng.randrange(crowds) + 1)]
             if crowds and rng.random() < 0.9
             else rng.randbytes(8)
         )
@@ -310,20 +316,20 @@ def test_small_collections_are_found_while_other_keys_move_their_slots(size: int
     keydir, codec, known = native.Keydir(1), records.Codec(bytes(16)), set()
     handle = keydir.attach(bytes(1 << 20), bytes(16), 0)
     for turn in range(1, 21):
-        # The lower half of the table gets most keys, so some distances are too long to be noted.
-        fronts = [rng.getrandbits(64 - turn % 2).to_bytes(8) for _ in range(900 // size)]
-        new = [front + rng.randbytes(8) for front in fronts for _ in range(size)]
+        # The lower half of the table gets most keys, so some probe distances are too long to be stored.
+        prefixes = [rng.getrandbits(64 - turn % 2).to_bytes(8) for _ in range(900 // size)]
+        new = [front + rng.randbytes(8) for front in prefixes for _ in range(size)]
         gone = sorted(known)[rng.randrange(len(known) + 1) :][:400]
         for flags, names in ((0, new), (records.FLAG_REMOVED, gone)):
             keydir.put(handle, 0, b"".join(codec.encode(0, turn, name, b"", b"", 1, flags) for name in names))
         known = known.union(new).difference(gone)
         asked = rng.sample([*sorted(known), *gone], len(known) + len(gone))
-        assert keydir.present(asked) == [one for one in asked if one in known]
+        assert keydir.present(asked) == [name for name in asked if name in known]
 
 
 @TWINS
 def test_live_bytes_are_lengths_rounded_up_a_little(twin: ModuleType) -> None:
-    """What compaction plans with must never be less than what it copies."""
+    """The size that compaction plans with must never be less than what it copies."""
     for length in (48, 127, 128, 255, 256, 257, 511, 513, 4096, 65537, (1 << 30) + 70000):
         keydir = twin.Keydir(1)
         handle = keydir.attach(bytes(0), bytes(16), 0)
@@ -332,21 +338,20 @@ def test_live_bytes_are_lengths_rounded_up_a_little(twin: ModuleType) -> None:
 
 
 @TWINS
-def test_read_batch_stops_before_its_limit_by_lengths_of_headers(twin: ModuleType) -> None:
-    """Memory is asked for before a value is read, so one that fails its check counts; one whose length nobody
-    knows does not.
-    """
-    bench = Bench(twin)
-    handle = bench.segment()
+def test_read_batch_applies_its_byte_limit_to_the_lengths_in_record_headers(twin: ModuleType) -> None:
+    """Memory is reserved before a value is read, so a value with a bad checksum counts. A record whose length
+    is unknown does not."""
+    harness = Harness(twin)
+    handle = harness.segment()
     for number in range(5):
-        bench.put(handle, digest(number), bytes(100))
-    record = len(bench.lay(handle, digest(9), bytes(100)))
-    bench.views[handle][record + 60] ^= 1
-    bench.views[handle][2 * record + 20] ^= 1
+        harness.put(handle, digest(number), bytes(100))
+    record = len(harness.write_record(handle, digest(9), bytes(100)))
+    harness.views[handle][record + 60] ^= 1
+    harness.views[handle][2 * record + 20] ^= 1
     packed = b"".join(digest(number) for number in range(5))
 
     def read(bytes_max: int, first: int = 0) -> tuple[list[int], int]:
-        count, status, data, offsets = bench.keydir.read_batch(5 - first, packed[16 * first :], bytes_max)
+        count, status, data, offsets = harness.keydir.read_batch(5 - first, packed[16 * first :], bytes_max)
         assert len(status) == count
         assert struct.unpack(f"<{count + 1}q", offsets)[-1] == len(data)
         return list(status), len(data)
@@ -355,7 +360,7 @@ def test_read_batch_stops_before_its_limit_by_lengths_of_headers(twin: ModuleTyp
     assert read(399) == ([0, 2, 2, 0], 200)
     assert read(299) == ([0, 2, 2], 100)
     assert read(199) == ([0], 100)
-    # Never nothing, whatever the first one is.
+    # At least one record is returned, whatever its size or state.
     assert read(0) == ([0], 100)
     assert read(0, 1) == ([2, 2], 0)
     assert read(0, 2) == ([2], 0)
@@ -363,16 +368,16 @@ def test_read_batch_stops_before_its_limit_by_lengths_of_headers(twin: ModuleTyp
 
 @TWINS
 def test_segment_with_keys_cannot_be_detached(twin: ModuleType) -> None:
-    bench = Bench(twin)
-    handle = bench.segment()
-    bench.put(handle, digest(1), b"v")
+    harness = Harness(twin)
+    handle = harness.segment()
+    harness.put(handle, digest(1), b"v")
     with pytest.raises(ValueError, match="keys still refer"):
-        bench.keydir.detach(handle)
-    bench.put(handle, digest(1), b"", 0, records.FLAG_REMOVED)
-    bench.keydir.detach(handle)
+        harness.keydir.detach(handle)
+    harness.put(handle, digest(1), b"", 0, records.FLAG_REMOVED)
+    harness.keydir.detach(handle)
     with pytest.raises(ValueError, match="attached"):
-        bench.keydir.live(handle)
-    assert bench.keydir.attach(bytearray(8), bytes(16), 8) == handle
+        harness.keydir.live(handle)
+    assert harness.keydir.attach(bytearray(8), bytes(16), 8) == handle
 
 
 @TWINS
@@ -402,22 +407,22 @@ def test_bad_arguments_raise(twin: ModuleType, call: Any, error: type[Exception]
 
 
 @TWINS
-def test_records_that_are_cut_are_refused(twin: ModuleType) -> None:
-    bench = Bench(twin)
-    handle = bench.segment()
-    record = bench.lay(handle, digest(1), b"value")
+def test_truncated_or_malformed_records_are_refused(twin: ModuleType) -> None:
+    harness = Harness(twin)
+    handle = harness.segment()
+    record = harness.write_record(handle, digest(1), b"value")
     for data in (record[:47], record[:-1], record + b"x", bytes(48)):
         with pytest.raises(ValueError, match=r"."):
-            bench.keydir.put(handle, 0, data)
+            harness.keydir.put(handle, 0, data)
     with pytest.raises(ValueError, match="past the end"):
-        bench.keydir.put(handle, ROOM - 10, record)
+        harness.keydir.put(handle, SEGMENT_BYTES - 10, record)
 
 
-# Maps that fail.
+# Faults in mapped files.
 
 
 def mapped(tmp_path: Path, count: int) -> tuple[Any, int]:
-    """A keydir over a mapped file of one record a page, and the file."""
+    """Return a keydir over a mapped file with one record per page, and the file descriptor."""
     fd = os.open(tmp_path / "segment", os.O_RDWR | os.O_CREAT)
     codec = records.Codec(bytes(16))
     keydir = native.Keydir(4)
@@ -429,7 +434,7 @@ def mapped(tmp_path: Path, count: int) -> tuple[Any, int]:
     return keydir, fd
 
 
-def test_file_cut_under_its_map_is_an_error_of_the_records_beyond(tmp_path: Path) -> None:
+def test_truncating_a_mapped_file_makes_the_records_beyond_its_end_unreadable(tmp_path: Path) -> None:
     """Touching such a page raises SIGBUS, which would end the process."""
     keydir, fd = mapped(tmp_path, 100)
     os.ftruncate(fd, 4096 * 50)
@@ -462,46 +467,48 @@ with tempfile.TemporaryFile() as file:
 
 
 @pytest.mark.parametrize("case", ["plain", "sent"])
-def test_fault_of_other_code_still_ends_the_process(case: str) -> None:
-    """The guard takes only what happens inside its own reads."""
-    ended = subprocess.run([sys.executable, "-c", CHAINED, case], check=False, capture_output=True)
-    assert ended.returncode == -signal.SIGBUS
+def test_sigbus_outside_the_keydir_still_kills_the_process(case: str) -> None:
+    """The SIGBUS handler catches only faults in the keydir's own reads."""
+    process = subprocess.run([sys.executable, "-c", CHAINED, case], check=False, capture_output=True)
+    assert process.returncode == -signal.SIGBUS
 
 
 @TWINS
-def test_garbage_is_absent_unless_something_newer_may_be_lost(twin: ModuleType) -> None:
-    """An error here would be looked into, and counted as damage of a sound disk."""
-    bench = Bench(twin)
-    handle = bench.segment()
+def test_records_of_a_retired_space_are_absent_unless_they_are_unverified(twin: ModuleType) -> None:
+    """An error here would be investigated, and counted as corruption of an intact disk."""
+    harness = Harness(twin)
+    handle = harness.segment()
     for number in range(4):
-        bench.put(handle, digest(number), b"v")
-    bench.keydir.unverified_below = 3
-    bench.keydir.retire(1)
+        harness.put(handle, digest(number), b"v")
+    harness.keydir.unverified_below = 3
+    harness.keydir.retire(1)
     asked = b"".join(map(digest, range(4)))
-    assert bytes(bench.keydir.read_batch(4, asked, 1 << 20)[1]) == bytes((2, 2, 1, 1))
-    assert bench.keydir.read(digest(3)) is None
+    assert bytes(harness.keydir.read_batch(4, asked, 1 << 20)[1]) == bytes((2, 2, 1, 1))
+    assert harness.keydir.read(digest(3)) is None
     with pytest.raises(CorruptRecord):
-        bench.keydir.read(digest(0))
+        harness.keydir.read(digest(0))
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_removals_of_neighbours_leave_all_other_keys(seed):
-    rng, bench = random.Random(seed), Bench(native, 2)
-    handle = bench.segment()
+    rng, harness = random.Random(seed), Harness(native, 2)
+    handle = harness.segment()
     halves = [half for _ in range(12) for half in [rng.randbytes(8)] * rng.choice((1, 1, 20, 20, 70))]
     keys = sorted(half + rng.randbytes(8) for half in halves[:500])
     for key in rng.sample(keys, len(keys)):
-        bench.put(handle, key, b"")
+        harness.put(handle, key, b"")
     left = keys
     while left:
         first = rng.randrange(len(left))
         gone = [key for key in left[first : first + rng.randint(1, 40)] if rng.random() < 0.9]
-        items, offset = [(key, b"", b"") for key in gone], bench.ends[handle]
-        laid = bench.codecs[handle].encode_many(offset, bench.seq, items, 0, records.FLAG_REMOVED)
-        assert bench.keydir.put(handle, offset, laid) == len(gone)
+        items, offset = [(key, b"", b"") for key in gone], harness.ends[handle]
+        encoded = harness.codecs[handle].encode_many(offset, harness.seq, items, 0, records.FLAG_REMOVED)
+        assert harness.keydir.put(handle, offset, encoded) == len(gone)
         left = [key for key in left if key not in gone]
-        assert bench.keydir.present(keys) == [row[0] for row in bench.keydir.scan(b"", LAST, 1000)] == left
-        assert len(bench.keydir) == bench.keydir.count(1) == len(left)
+        assert (
+            harness.keydir.present(keys) == [row[0] for row in harness.keydir.scan(b"", LAST, 1000)] == left
+        )
+        assert len(harness.keydir) == harness.keydir.count(1) == len(left)
 
 
 class OneTable:
@@ -513,17 +520,17 @@ class OneTable:
 
     def draw(self, count, prefix=b""):
         """The digests of collections with ``size`` records each."""
-        fronts = [prefix + self.rng.randbytes(8 - len(prefix)) for _ in range(count // self.size)]
-        return [front + self.rng.randbytes(8) for front in fronts for _ in range(self.size)]
+        prefixes = [prefix + self.rng.randbytes(8 - len(prefix)) for _ in range(count // self.size)]
+        return [front + self.rng.randbytes(8) for front in prefixes for _ in range(self.size)]
 
     def put(self, digests, flags=0):
         codec, took_s = records.Codec(bytes(16)), 0
         for at in range(0, len(digests), 2000):
-            laid = codec.encode_many(
+            encoded = codec.encode_many(
                 0, 1, [(digest, b"", b"") for digest in digests[at : at + 2000]], 1, flags
             )
             begun_s = time.thread_time()
-            self.keydir.put(self.handle, 0, laid)
+            self.keydir.put(self.handle, 0, encoded)
             took_s += time.thread_time() - begun_s
         return took_s
 
@@ -553,7 +560,7 @@ def test_new_keys_stay_cheap_while_a_walk_removes_the_old_ones(size):
 @pytest.mark.parametrize("size", [1, 20, 100])
 @pytest.mark.parametrize("skew", ["digest order", "hash tags"])
 def test_skewed_keys_are_inserted_about_as_fast_as_even_ones(skew, size):
-    """A start and compaction index the removals of garbage collection, which are in digest order."""
+    """Startup and compaction index the removals of garbage collection, which are in digest order."""
     table, even = OneTable(size), OneTable(size)
     digests = [table.rng.randbytes(16) for _ in range(20_000)]
     if skew == "digest order":

@@ -1,4 +1,4 @@
-"""Maps of files: they reach beyond the end, follow what is written, and outlive their file's handle."""
+"""Memory maps may extend beyond the file's end, show later writes, and outlive the file descriptor."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_map_shows_what_is_written_later_and_outlives_the_handle(twin: ModuleTyp
 
 
 @TWINS
-def test_what_cannot_be_mapped_raises(twin: ModuleType, tmp_path: Path) -> None:
+def test_an_invalid_length_or_descriptor_raises(twin: ModuleType, tmp_path: Path) -> None:
     fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)
     for length in (0, -1):
         with pytest.raises(ValueError, match="map"):
@@ -39,14 +39,14 @@ def test_what_cannot_be_mapped_raises(twin: ModuleType, tmp_path: Path) -> None:
 
 
 @TWINS
-def test_maps_are_given_back(twin: ModuleType, tmp_path: Path) -> None:
-    """A thousand maps of a GiB: kept, they would use up the address space."""
+def test_unreferenced_maps_are_unmapped(twin: ModuleType, tmp_path: Path) -> None:
+    """If a thousand maps of 1 GiB leaked, they would use up the address space."""
     fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)
     for _ in range(1000):
         twin.map_file(fd, 1 << 30)
-    named = sum(str(tmp_path) in line for line in Path("/proc/self/maps").read_text().splitlines())
+    mapped = sum(str(tmp_path) in line for line in Path("/proc/self/maps").read_text().splitlines())
     os.close(fd)
-    assert named <= 1
+    assert mapped <= 1
 
 
 @TWINS

@@ -1,4 +1,4 @@
-"""The Merkle kernel and its plain twin: the same cases on both, and both on the same generated sets."""
+"""The Merkle kernel and its Python twin, on the same fixed cases and the same generated sets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def numbers(*values: int) -> bytes:
 
 
 def outcome(call: Callable[[], Any]) -> Any:
-    """What a call gives, or the class of what it raises."""
+    """The result of a call, or the class of its exception."""
     try:
         return call()
     except (ValueError, TypeError, OverflowError) as error:
@@ -47,7 +47,7 @@ def filled(twin: Any, items: dict[bytes, int], leaf_bits: int = 10, skip_bits: i
 
 @TWINS
 def test_shape_follows_from_the_leaf_bits(twin: Any) -> None:
-    """32 children to a node counted from the leaves up; the root takes what is left."""
+    """Each node has 32 children, counted from the leaves up. The root has the remainder."""
     trees = {bits: twin.Tree(bits) for bits in (1, 5, 6, 10, 12)}
     widths = {bits: [tree.width(level) for level in range(tree.depth + 1)] for bits, tree in trees.items()}
     assert widths == {1: [1, 2], 5: [1, 32], 6: [1, 2, 64], 10: [1, 32, 1024], 12: [1, 4, 128, 4096]}
@@ -83,7 +83,7 @@ def test_leaf_is_cut_out_of_the_digest(twin: Any) -> None:
 
 @TWINS
 def test_update_then_undo_restores_the_tree(twin: Any) -> None:
-    """A leaf is a group element: what was added can be taken out exactly, wrapping included."""
+    """Leaves are sums modulo 2**64, so any addition can be undone exactly, even if it wrapped."""
     tree = twin.Tree()
     empty = tree.root()
     tree.update(digest_of(1), 0, 2**64 - 1)
@@ -103,7 +103,7 @@ def test_key_counted_twice_does_not_vanish(twin: Any) -> None:
 
 
 @TWINS
-def test_clear_forgets_everything(twin: Any) -> None:
+def test_clear_empties_the_tree(twin: Any) -> None:
     tree = filled(twin, {digest_of(i): i + 1 for i in range(50)})
     tree.clear()
     assert tree.root() == twin.Tree().root()
@@ -123,7 +123,7 @@ def test_reading_between_updates_sees_every_update(twin: Any) -> None:
 
 @TWINS
 def test_children_and_differing_find_a_single_difference(twin: Any) -> None:
-    """One level a step from the root to the one leaf that differs."""
+    """The search descends one level per step, from the root to the differing leaf."""
     ours = filled(twin, {digest_of(i): 1 for i in range(100)})
     theirs = filled(twin, {digest_of(i): 1 + (i == 42) for i in range(100)})
     nodes = numbers(0)
@@ -134,7 +134,7 @@ def test_children_and_differing_find_a_single_difference(twin: Any) -> None:
 
 
 @TWINS
-def test_nodes_come_in_the_order_asked(twin: Any) -> None:
+def test_nodes_are_returned_in_the_requested_order(twin: Any) -> None:
     tree = filled(twin, {digest_of(i): i for i in range(1, 500)})
     level = tree.level(2)
     assert tree.children(1, numbers(3, 1, 3)) == level[768:1024] + level[256:512] + level[768:1024]
@@ -202,29 +202,29 @@ def test_bad_types_and_ranges_are_refused(twin: Any) -> None:
 def test_twins_agree_on_any_set(
     shape: tuple[int, int], updates: list[tuple[bytes, int, int]], data: st.DataObject
 ) -> None:
-    """Every reading of every level, and the batch form against the single one."""
-    fast, plain, batch = native.Tree(*shape), reference.Tree(*shape), native.Tree(*shape)
+    """They agree on every level, and batch updates equal single ones."""
+    native_tree, reference_tree, batch_tree = native.Tree(*shape), reference.Tree(*shape), native.Tree(*shape)
     for digest, old, new in updates:
-        fast.update(digest, old, new)
-        plain.update(digest, old, new)
-        assert fast.leaf_of(digest) == plain.leaf_of(digest)
-    batch.update_many(
+        native_tree.update(digest, old, new)
+        reference_tree.update(digest, old, new)
+        assert native_tree.leaf_of(digest) == reference_tree.leaf_of(digest)
+    batch_tree.update_many(
         len(updates),
         b"".join(digest for digest, _, _ in updates),
         struct.pack(f"<{len(updates)}Q", *(old for _, old, _ in updates)),
         struct.pack(f"<{len(updates)}Q", *(new for _, _, new in updates)),
     )
-    assert fast.depth == plain.depth
-    levels = [plain.level(i) for i in range(plain.depth + 1)]
-    assert [fast.level(i) for i in range(fast.depth + 1)] == levels
-    assert [batch.level(i) for i in range(fast.depth + 1)] == levels
-    level = data.draw(st.integers(0, plain.depth - 1))
-    nodes = numbers(*data.draw(st.lists(st.integers(0, plain.width(level) - 1), max_size=4)))
-    answer = plain.children(level, nodes)
-    assert fast.children(level, nodes) == answer
-    assert fast.differing(level, nodes, answer) == b""
+    assert native_tree.depth == reference_tree.depth
+    levels = [reference_tree.level(i) for i in range(reference_tree.depth + 1)]
+    assert [native_tree.level(i) for i in range(native_tree.depth + 1)] == levels
+    assert [batch_tree.level(i) for i in range(native_tree.depth + 1)] == levels
+    level = data.draw(st.integers(0, reference_tree.depth - 1))
+    nodes = numbers(*data.draw(st.lists(st.integers(0, reference_tree.width(level) - 1), max_size=4)))
+    answer = reference_tree.children(level, nodes)
+    assert native_tree.children(level, nodes) == answer
+    assert native_tree.differing(level, nodes, answer) == b""
     other = bytes(data.draw(st.sampled_from(bytes(answer) or b"\0")) for _ in answer[:1]) + answer[1:]
-    assert fast.differing(level, nodes, other) == plain.differing(level, nodes, other)
+    assert native_tree.differing(level, nodes, other) == reference_tree.differing(level, nodes, other)
 
 
 @given(
@@ -232,13 +232,15 @@ def test_twins_agree_on_any_set(
     st.binary(max_size=9) | st.lists(st.integers(0, 40), max_size=3).map(lambda values: numbers(*values)),
     st.integers(0, 800),
 )
-def test_twins_refuse_the_same_questions(level: int, nodes: bytes, answer_bytes: int) -> None:
-    """Node lists come from a peer: anything may be in them."""
-    fast, plain = native.Tree(6), reference.Tree(6)
+def test_twins_refuse_the_same_requests(level: int, nodes: bytes, answer_bytes: int) -> None:
+    """Node lists come from a peer, so they may contain anything."""
+    native_tree, reference_tree = native.Tree(6), reference.Tree(6)
     answer = bytes(answer_bytes)
-    assert outcome(lambda: fast.children(level, nodes)) == outcome(lambda: plain.children(level, nodes))
-    assert outcome(lambda: fast.differing(level, nodes, answer)) == outcome(
-        lambda: plain.differing(level, nodes, answer)
+    assert outcome(lambda: native_tree.children(level, nodes)) == outcome(
+        lambda: reference_tree.children(level, nodes)
+    )
+    assert outcome(lambda: native_tree.differing(level, nodes, answer)) == outcome(
+        lambda: reference_tree.differing(level, nodes, answer)
     )
 
 
@@ -260,7 +262,7 @@ def test_differing_leaves_are_those_whose_keys_differ(
 
 @given(st.dictionaries(digests, fingerprints, max_size=30), st.randoms(use_true_random=False))
 def test_equal_sets_give_equal_trees_in_any_order(items: dict[bytes, int], rng: random.Random) -> None:
-    """Also when some keys had other values on the way."""
+    """This also holds if some keys had other values in between."""
     order = list(items.items())
     rng.shuffle(order)
     tree = native.Tree(7)

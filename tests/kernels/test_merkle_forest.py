@@ -1,4 +1,4 @@
-"""The forest of Merkle trees and its reference have the trees of the stored keys."""
+"""The native and the reference Merkle forest both hold the trees of the stored keys."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from sadik.kernels.reference import merkle as reference
 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 
-# Few digests, so that writes meet; some at the ends of partitions.
+# Few digests, so that writes hit the same keys. Some are at partition boundaries.
 EDGES = [bytes(16), b"\xff" * 16, b"\x3f" + b"\xff" * 15, b"\x40" + bytes(15), b"\x80" + bytes(14) + b"\1"]
 digests = st.sampled_from(EDGES) | st.binary(min_size=1, max_size=1).map(lambda first: first * 16)
 fingerprints = st.integers(0, 3) | st.integers(0, 2**64 - 1)
@@ -31,7 +31,7 @@ def numbers(*values: int) -> bytes:
 
 
 def outcome(call: Callable[[], Any]) -> Any:
-    """What a call gives, or the class of what it raises."""
+    """The result of a call, or the class of its exception."""
     try:
         return call()
     except (ValueError, TypeError, OverflowError) as error:
@@ -73,7 +73,7 @@ def test_emptied_partition_equals_one_that_never_had_a_key(twin: Any) -> None:
 
 
 @TWINS
-def test_leaf_sum_is_what_its_keys_add_up_to(twin: Any) -> None:
+def test_leaf_sum_is_the_sum_of_its_keys_fingerprints(twin: Any) -> None:
     tree = twin.Tree(6, 2)
     tree.update(b"\x41" * 16, 0, 2**64 - 1)
     tree.update(b"\x41" * 15 + b"\0", 0, 3)
@@ -110,10 +110,12 @@ writes = st.lists(st.tuples(digests, fingerprints), min_size=1, max_size=4)
 
 
 @given(st.sampled_from([0, 1, 2]), st.integers(1, 7), st.lists(writes, max_size=25))
-def test_root_is_that_of_what_is_stored(partition_bits: int, leaf_bits: int, story: list[Any]) -> None:
+def test_roots_match_trees_built_from_the_stored_keys(
+    partition_bits: int, leaf_bits: int, history: list[Any]
+) -> None:
     forests = [twin.Forest(partition_bits, leaf_bits) for twin in (native, reference)]
     stored: dict[bytes, int] = {}
-    for batch in story:
+    for batch in history:
         before = []
         for digest, fingerprint in batch:
             before.append(stored.get(digest, 0))
@@ -132,7 +134,7 @@ def test_root_is_that_of_what_is_stored(partition_bits: int, leaf_bits: int, sto
 
 @given(st.integers(-1, 2), st.binary(max_size=33))
 def test_twins_refuse_the_same_calls(count: int, packed: bytes) -> None:
-    fast, plain = built(native), built(reference)
+    native_forest, reference_forest = built(native), built(reference)
     for call, arguments in (("update_many", (count, packed, packed, packed[8:])), ("roots", (packed,))):
-        fast_call, plain_call = getattr(fast, call), getattr(plain, call)
-        assert outcome(partial(fast_call, *arguments)) == outcome(partial(plain_call, *arguments))
+        native_call, reference_call = getattr(native_forest, call), getattr(reference_forest, call)
+        assert outcome(partial(native_call, *arguments)) == outcome(partial(reference_call, *arguments))

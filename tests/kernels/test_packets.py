@@ -1,4 +1,4 @@
-"""Packets between nodes: what goes in comes out, bytes are pinned, damage is always told, twins agree."""
+"""Packets between nodes: round trips, pinned bytes, detection of damage, and agreement of the twins."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.kernels.batch_cases import (
 )
 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
-some = st.lists(operations, min_size=1, max_size=8)
+operation_lists = st.lists(operations, min_size=1, max_size=8)
 
 
 def name_of(item: Operation) -> bytes:
@@ -38,7 +38,7 @@ def name_of(item: Operation) -> bytes:
 
 
 def sets_batch(twin: Any, items: list[Operation]) -> Any:
-    """A batch of writes that have made sets: their payloads, and one byte for none."""
+    """A batch of writes whose version sets are their payloads, or one byte if they have none."""
     sets = [(digest.digest(name_of(item)), name_of(item), item.payload or b"s") for item in items]
     return batch_class(twin).of_sets(sets)
 
@@ -78,9 +78,9 @@ def decoded(twin: Any, kind: str, packet: bytes, items: list[Operation]) -> Any:
 
 
 @TWINS
-@given(items=st.lists(some, max_size=3))
+@given(items=st.lists(operation_lists, max_size=3))
 def test_packed_sets_join_to_the_packet_of_their_batch(twin, items):
-    """What an engine gives page by page is sent as if a batch had made it."""
+    """The pages of an engine scan are sent in the same format as the sets of a batch."""
     scans = []
     for part in items:
         rows = [(digest.digest(name_of(item)), name_of(item), item.payload or b"s") for item in part]
@@ -94,9 +94,9 @@ def test_packed_sets_join_to_the_packet_of_their_batch(twin, items):
 
 
 @TWINS
-@given(items=some, more=some)
-def test_sets_come_out_as_they_went_in(twin, items, more):
-    """Several packets are one batch."""
+@given(items=operation_lists, more=operation_lists)
+def test_sets_round_trip(twin, items, more):
+    """Several packets decode into one batch."""
     first, second = sets_batch(twin, items), sets_batch(twin, more)
     packets = [
         twin.encode_sets(first, all_of(first), 2, b"owner"),
@@ -116,23 +116,23 @@ def test_sets_come_out_as_they_went_in(twin, items, more):
 
 
 @TWINS
-@given(items=some, more=some)
-def test_sets_are_passed_on_as_they_came(twin, items, more):
-    """Whoever gets some of them by way of another node sees no difference."""
+@given(items=operation_lists, more=operation_lists)
+def test_relayed_sets_are_unchanged(twin, items, more):
+    """A node that receives some of the sets through a relay sees no difference."""
     first = sets_batch(twin, [*items, *more])
-    came, _, _, _ = twin.decode_sets([twin.encode_sets(first, all_of(first), 0)])
-    chosen = int32(range(len(items), came.count))
+    received, _, _, _ = twin.decode_sets([twin.encode_sets(first, all_of(first), 0)])
+    chosen = int32(range(len(items), received.count))
     if more:
-        assert twin.pass_sets(came, chosen, 1) == twin.encode_sets(first, chosen, 1)
-    for index, reason in ((int32([came.count]), 1), (int32([0]), 256)):
+        assert twin.pass_sets(received, chosen, 1) == twin.encode_sets(first, chosen, 1)
+    for index, reason in ((int32([received.count]), 1), (int32([0]), 256)):
         with pytest.raises((ValueError, IndexError)):
-            twin.pass_sets(came, index, reason)
+            twin.pass_sets(received, index, reason)
 
 
 @TWINS
-@given(items=some, more=some)
-def test_operations_come_out_as_they_went_in(twin, items, more):
-    """Kinds, names, payloads, times to live and order of what is forwarded."""
+@given(items=operation_lists, more=operation_lists)
+def test_operations_round_trip(twin, items, more):
+    """Forwarding preserves kinds, names, payloads, TTLs and order."""
     first, second = filled(twin, items), filled(twin, more)
     packets = [
         twin.encode_operations(first, all_of(first), 5000, 1 << 40),
@@ -144,15 +144,15 @@ def test_operations_come_out_as_they_went_in(twin, items, more):
 
 
 @TWINS
-def test_some_of_a_batch_are_sent(twin):
+def test_a_subset_of_a_batch_can_be_sent(twin):
     """Each coordinator, and each replica, gets its share."""
     items = [Operation(b"a"), Operation(b"b", b"1"), Operation(b"c", b"2", 7)]
     batch, sets = filled(twin, items), sets_batch(twin, items)
     chosen = int32([2, 0])
-    found, *_ = twin.decode_operations([twin.encode_operations(batch, chosen, 1, 1)])
-    assert [operation_of(found, i) for i in range(2)] == [operation_of(batch, i) for i in (2, 0)]
-    found, *_ = twin.decode_sets([twin.encode_sets(sets, chosen, 1)])
-    assert [found.payload(i) for i in range(2)] == [b"2", b"s"]
+    received, *_ = twin.decode_operations([twin.encode_operations(batch, chosen, 1, 1)])
+    assert [operation_of(received, i) for i in range(2)] == [operation_of(batch, i) for i in (2, 0)]
+    received, *_ = twin.decode_sets([twin.encode_sets(sets, chosen, 1)])
+    assert [received.payload(i) for i in range(2)] == [b"2", b"s"]
 
 
 @TWINS
@@ -167,8 +167,8 @@ def test_reads_ask_for_the_set_from_before_the_batch(twin):
 
 
 @TWINS
-def test_answers_are_taken_where_they_are_wanted(twin):
-    """An operation that was decided meanwhile, by a read from here, stays as it is."""
+def test_answers_are_applied_only_to_the_operations_that_still_wait(twin):
+    """An operation that a local read has decided in the meantime stays unchanged."""
     answered = filled(twin, [Operation(b"a"), Operation(b"b"), Operation(b"c", b"1"), Operation(b"d")])
     for i, (status, value) in enumerate([(0, b"one"), (1, b""), (5, b""), (0, b"four")]):
         answered.answer(i, status, value)
@@ -184,7 +184,7 @@ def test_answers_are_taken_where_they_are_wanted(twin):
 
 
 @TWINS
-def test_what_was_read_without_a_quorum_is_not_sent(twin):
+def test_a_value_read_without_a_quorum_is_not_sent(twin):
     batch = filled(twin, [Operation(b"a"), Operation(b"b")])
     batch.answer(0, columns.OK, b"value")
     batch.status[0] = columns.AGAIN
@@ -195,8 +195,9 @@ def test_what_was_read_without_a_quorum_is_not_sent(twin):
 
 
 @TWINS
-def test_an_answer_fits_its_operations(twin):
-    """A status and a length for each, a reason for a failure, and a value for nothing but a success."""
+def test_an_answer_that_does_not_match_its_operations_is_refused(twin):
+    """Each operation needs a status and a length, a failure needs a reason, and only a success has a
+    value."""
     batch = filled(twin, [Operation(b"a"), Operation(b"b", b"written")])
     good = twin.encode_answers(batch, 0, 2)
     failed = filled(twin, [Operation(b"a"), Operation(b"b")])
@@ -205,15 +206,15 @@ def test_an_answer_fits_its_operations(twin):
     valued.answer(0, columns.OK, b"value")
     nothing_valued = bytearray(twin.encode_answers(valued, 0, 2))
     nothing_valued[16] = columns.NOTHING
-    strange = bytearray(good)
-    strange[16] = 6
+    unknown_status = bytearray(good)
+    unknown_status[16] = 6
     no_value = bytearray(good)
     no_value[17] = columns.NOTHING
     for packet in (
         twin.encode_answers(batch, 0, 1),
         twin.encode_answers(failed, 0, 2),
         bytes(nothing_valued),
-        bytes(strange),
+        bytes(unknown_status),
         bytes(no_value),
         good[:-1],
         good + b"x",
@@ -226,7 +227,7 @@ def test_an_answer_fits_its_operations(twin):
 
 
 @TWINS
-def test_differences_are_nothing_where_all_is_the_same(twin):
+def test_differences_are_empty_if_all_sets_are_equal(twin):
     compared = bytearray([0, 1, 2, 0]), bytearray(b"SET"), bytearray(int64([0, 0, 3, 3, 3]))
     assert twin.encode_differences(compared, 3, 4) == twin.encode_differences(compared, 0, 1) == b""
     packet = twin.encode_differences(compared, 0, 3)
@@ -234,39 +235,37 @@ def test_differences_are_nothing_where_all_is_the_same(twin):
     for count in (2, 4, -1):
         with pytest.raises(ProtocolError):
             twin.decode_differences(packet, count)
-    for stretch in ((0, 5), (2, 1), (-1, 1)):
+    for bounds in ((0, 5), (2, 1), (-1, 1)):
         with pytest.raises(ValueError, match="invalid record range"):
-            twin.encode_differences(compared, *stretch)
+            twin.encode_differences(compared, *bounds)
     for offsets in ([0, 0, 4, 4, 4], [0, 2, 1, 3, 3], [-1, 0, 0, 0, 0]):
         with pytest.raises(ValueError, match="set"):
             twin.encode_differences((compared[0], compared[1], bytearray(int64(offsets))), 0, 4)
 
 
-@given(items=some)
+@given(items=operation_lists)
 def test_twins_write_the_same_bytes(items):
     """Two nodes may run different twins."""
     assert packets_of(native, items) == packets_of(reference, items)
 
 
-@given(items=some, at=st.integers(min_value=0), byte=st.integers(0, 255), cut=st.integers(0, 3))
-def test_damage_is_told_alike(items, at, byte, cut):
-    """A changed or cut packet gives the same on both twins: an error, or another valid packet, never a
-    crash.
-    """
+@given(items=operation_lists, at=st.integers(min_value=0), byte=st.integers(0, 255), cut=st.integers(0, 3))
+def test_twins_agree_on_damaged_packets(items, at, byte, cut):
+    """A changed or truncated packet gives the same error or the same valid packet on both, never a crash."""
     for kind, packet in packets_of(native, items).items():
         if not packet:
             continue
         changed = bytearray(packet)
         changed[at % len(changed)] = byte
         data = bytes(changed[: len(changed) - cut])
-        told = [outcome(lambda: decoded(twin, kind, data, items)) for twin in (native, reference)]  # noqa: B023
-        assert told[0] == told[1], kind
+        outcomes = [outcome(lambda: decoded(twin, kind, data, items)) for twin in (native, reference)]  # noqa: B023
+        assert outcomes[0] == outcomes[1], kind
 
 
 @TWINS
 @pytest.mark.parametrize("kind", ["sets", "operations", "reads"])
-def test_announced_counts_take_no_memory(twin, kind):
-    """Four bytes that announce 16 million operations are refused for what came with them."""
+def test_a_huge_announced_count_allocates_no_memory(twin, kind):
+    """A header that announces 16 million operations is refused because the packet is too short for them."""
     decode = getattr(twin, f"decode_{kind}")
     huge = (1 << 24).to_bytes(4, "little")
     for packet in (huge + bytes(100), bytes(100)):
@@ -279,8 +278,9 @@ def test_announced_counts_take_no_memory(twin, kind):
 
 
 @TWINS
-def test_a_forwarded_time_to_live_is_one_that_clients_may_give(twin):
-    """At most 2**48 ms. Beyond, now + ttl overflows, and a whole turn of forwarded operations fails."""
+def test_a_forwarded_ttl_has_the_same_limit_as_a_clients(twin):
+    """The limit is 2**48 ms. Beyond it, now + ttl overflows, and a whole turn of forwarded operations
+    fails."""
     batch = filled(twin, [Operation(b"k", b"v")])
     for ttl_ms, good in ((2**48, True), (2**48 + 1, False), (2**63 - 1, False), (-2, False)):
         set_numbers(batch.ttl_ms, "q", [ttl_ms])
@@ -294,7 +294,7 @@ def test_a_forwarded_time_to_live_is_one_that_clients_may_give(twin):
 
 @TWINS
 def test_bytes_are_pinned(twin):
-    """Nodes of different versions speak these bytes: they do not change within a protocol version."""
+    """Nodes of different releases exchange these bytes, so they do not change within a protocol version."""
     items = [Operation(b"k", b"SET")]
     batch, sets = filled(twin, items), sets_batch(twin, items)
     key, name = digest.address_digest(b"0", b"k").hex(), "0130" + "0001" + "6b"
@@ -323,8 +323,8 @@ def test_bytes_are_pinned(twin):
 def test_slices_outside_the_batch_are_refused_before_anything_is_read(twin, column, number):
     items = [Operation(b"k", b"v")]
     for batch, encode in (
-        (filled(twin, items), lambda one: twin.encode_operations(one, int32([0]), 1, 1)),
-        (sets_batch(twin, items), lambda one: twin.encode_sets(one, int32([0]), 1)),
+        (filled(twin, items), lambda source: twin.encode_operations(source, int32([0]), 1, 1)),
+        (sets_batch(twin, items), lambda source: twin.encode_sets(source, int32([0]), 1)),
     ):
         set_numbers(getattr(batch, column), "q", [number])
         with pytest.raises(ValueError, match="out of bounds"):
@@ -350,9 +350,9 @@ def test_bad_arguments_are_refused(twin):
     for timeout_ms, layout in ((-1, 0), (1 << 32, 0), (0, 1 << 64), (0, -1)):
         with pytest.raises(OverflowError):
             twin.encode_operations(batch, int32([0]), timeout_ms, layout)
-    for stretch in ((-1, 1), (1, 0), (0, 2)):
+    for bounds in ((-1, 1), (1, 0), (0, 2)):
         with pytest.raises(ValueError, match="invalid range"):
-            twin.encode_answers(batch, *stretch)
+            twin.encode_answers(batch, *bounds)
     batch.drop_sets()
     with pytest.raises(ValueError, match="no version set"):
         twin.encode_sets(batch, int32([0]), 1)

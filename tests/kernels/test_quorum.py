@@ -1,4 +1,4 @@
-"""Quorums of a batch: one coordinator for each operation, replies that count, and runs that are told once."""
+"""Quorums of a batch: one coordinator per operation, which replies count, and each run is reported once."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "ref
 
 @st.composite
 def views(draw: st.DrawFn) -> View:
-    """With the next replicas, or without."""
+    """A view with or without the next replicas of a rebalancing."""
     up = draw(st.sets(st.integers(0, NODES - 1), min_size=1))
     now, following = draw(replicas(up)), draw(st.none() | replicas(up))
     return now._replace(following=following)
@@ -83,28 +83,28 @@ NODE = st.integers(0, NODES - 1)
     st.randoms(use_true_random=False),
 )
 def test_twins_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
-    """Whatever the cluster looks like, and in whatever order answers come, or do not."""
+    """They agree for any cluster view, any order of replies, and any missing replies."""
     check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng)
 
 
 @TWINS
 @given(view=views(), case=cases())
 def test_every_operation_has_one_coordinator(twin, view, case):
-    """All nodes that see the cluster alike send it to the same one, which does not send it on."""
-    at = {me: started(twin, view, case, me, twin.CLIENT) for me in range(NODES)}
+    """All nodes with the same view send it to the same coordinator, which does not forward it again."""
+    from_client = {me: started(twin, view, case, me, twin.CLIENT) for me in range(NODES)}
     from_peer = {me: started(twin, view, case, me, twin.PEER)[0].routing for me in range(NODES)}
-    sent = {me: tally.ask() for me, (_, tally, _) in at.items()}
+    sent = {me: tally.ask() for me, (_, tally, _) in from_client.items()}
     for i, partition in enumerate(case.partitions):
         coordinator = view.coordinators[partition]
-        places = [at[me][0].routing[i] for me in range(NODES)]
-        if columns.END in places:
-            # Refused everywhere: the quorum cannot be had, and no node knows better.
-            assert set(places) == {columns.END}
-            assert {at[me][0].status[i] for me in range(NODES)} == {columns.FAILED}
+        routings = [from_client[me][0].routing[i] for me in range(NODES)]
+        if columns.END in routings:
+            # Refused everywhere: the quorum is unreachable, whichever node is asked.
+            assert set(routings) == {columns.END}
+            assert {from_client[me][0].status[i] for me in range(NODES)} == {columns.FAILED}
             continue
-        assert [me for me, place in enumerate(places) if place != columns.OTHER] == [coordinator]
+        assert [me for me, routing in enumerate(routings) if routing != columns.OTHER] == [coordinator]
         assert {from_peer[me][i] for me in range(NODES) if me != coordinator} <= {columns.END}
-        assert from_peer[coordinator][i] == places[coordinator] != columns.END
+        assert from_peer[coordinator][i] == routings[coordinator] != columns.END
         for me, shares in sent.items():
             forwards = [
                 node
@@ -114,7 +114,7 @@ def test_every_operation_has_one_coordinator(twin, view, case):
             assert forwards == ([] if me == coordinator else [coordinator])
 
 
-# Of two nodes one is down: nobody replaces it among the replicas of now, the other one does among the next.
+# One of two nodes is down. It has no fallback among the current replicas, but has one among the next.
 ALONE = View(2, [[0, 1]] * 4, [[0, NO_NODE]] * 4, [0] * 4, View(1, [[1]] * 4, [[0]] * 4, [0] * 4))
 
 
@@ -122,9 +122,8 @@ ALONE = View(2, [[0, 1]] * 4, [[0, NO_NODE]] * 4, [0] * 4, View(1, [[1]] * 4, [[
 @given(view=views(), case=cases())
 @example(view=ALONE, case=Case([1], [1], [1], (0, 0, 0, 0), set()))
 def test_shares_are_the_replicas_of_the_table(twin, view, case):
-    """Each primary of now and next gets its part once, or a node in its place does, or its hint is kept
-    here.
-    """
+    """Each current and next primary gets its share once, or its fallback does, or its hint is stored
+    locally."""
     for me in range(NODES):
         batch, tally, _ = started(twin, view, case, me, twin.CLIENT)
         asked: dict[int, Counter[tuple[int, int]]] = {i: Counter() for i in range(batch.count)}
@@ -140,32 +139,33 @@ def test_shares_are_the_replicas_of_the_table(twin, view, case):
             if batch.routing[i] != columns.HERE or not done:
                 assert not asked[i]
                 continue
-            wanted = {pair for pair in view.pairs(partition) if write or pair[1] != NO_NODE}
+            expected = {pair for pair in view.pairs(partition) if write or pair[1] != NO_NODE}
             if write and view.following:
-                # Where this node stands in for a next one, it has the set already, and keeps the hint.
-                wanted |= {
-                    (one, NO_NODE if by == me != one else by) for one, by in view.following.pairs(partition)
+                # If this node is the fallback for a next primary, it already has the set, and stores the
+                # hint.
+                expected |= {
+                    (primary, NO_NODE if target == me != primary else target)
+                    for primary, target in view.following.pairs(partition)
                 }
-            assert asked[i] == Counter(wanted - {(me, me)})
+            assert asked[i] == Counter(expected - {(me, me)})
 
 
 @TWINS
 @given(view=views(), case=cases(), pending=st.booleans(), rng=st.randoms(use_true_random=False))
-def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, pending, rng):
-    """Not before W different replicas, and PW primaries, have it, of those of now and of those of next; not
-    later than it is known that they will not. Each run is told exactly once.
-    """
+def test_operations_are_decided_as_soon_as_the_replies_determine_the_outcome(twin, view, case, pending, rng):
+    """A write succeeds once W distinct replicas and PW primaries have it, among both the current and the next
+    replicas. It fails as soon as that is impossible. Each run is reported exactly once."""
     me = view.coordinators[0]
     if me == NO_NODE:
         return
     batch, tally, _ = started(twin, view, case, me, twin.CLIENT)
     mine = [i for i in range(batch.count) if batch.routing[i] == columns.HERE]
     shares = tally.ask(pending)
-    told = tally.take()
-    # By operation: nodes that have it, and those that may still say so, each with the one in whose place.
+    reported = tally.take()
+    # By operation: the (primary, responding node) pairs that have acknowledged, and those that still may.
     own = {(me, me), *((owner, me) for owner in range(NODES))}
-    have = {i: set() if pending and case.kinds[i] else set(own) for i in mine}
-    may = {i: set() for i in mine}
+    acknowledged = {i: set() if pending and case.kinds[i] else set(own) for i in mine}
+    outstanding = {i: set() for i in mine}
     asked = []
     for what, node, owner, sets, index in shares:
         if what in (twin.MISSING, twin.FORWARD):
@@ -173,7 +173,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
         pairs = own if what == twin.DISK else {(node if owner < 0 else owner, node)}
         asked.append((pairs, sets, items_of(index, "i", 99)))
         for i in asked[-1][2]:
-            may[i] |= pairs
+            outstanding[i] |= pairs
     rng.shuffle(asked)
 
     def enough(i: int, pairs: set[tuple[int, int]]) -> bool:
@@ -189,7 +189,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
 
     while True:
         for i in mine:
-            reached, lost = enough(i, have[i]), not enough(i, have[i] | may[i])
+            reached, lost = enough(i, acknowledged[i]), not enough(i, acknowledged[i] | outstanding[i])
             if i in case.refused:
                 reached, lost = True, False
             assert tally.undecided(int32([i])) == bytes([not reached and not lost])
@@ -199,51 +199,51 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
             break
         pairs, sets, index = asked.pop()
         good = [rng.random() < 0.7 for _ in index]
-        for i, one in zip(index, good, strict=True):
-            may[i] -= pairs
-            have[i] |= pairs if one else set()
-        told += tally.settle(int32(index), sets, bytes(good))
+        for i, is_good in zip(index, good, strict=True):
+            outstanding[i] -= pairs
+            acknowledged[i] |= pairs if is_good else set()
+        reported += tally.settle(int32(index), sets, bytes(good))
     others = [index for what, _, _, _, index in shares if what == twin.FORWARD]
     others.append(int32([i for i in range(batch.count) if batch.routing[i] == columns.FALLBACK]))
     for index in others:
-        told += tally.finish(index)
-        told += tally.finish(index)
-    assert sorted(told) == list(range(len(case.stops)))
+        reported += tally.finish(index)
+        reported += tally.finish(index)
+    assert sorted(reported) == list(range(len(case.stops)))
 
 
 @TWINS
-def test_a_write_reaches_the_replicas_of_now_and_those_of_next(twin):
-    """One message for a node that is both; a quorum of one set alone is none."""
+def test_a_write_reaches_the_current_and_the_next_replicas(twin):
+    """A node in both sets gets one message. A quorum in only one set is not enough."""
     following = View(3, [[0, 3, 4]] * 4, [[0, 3, 4]] * 4, [0] * 4)
     view = View(3, [[0, 1, 3]] * 4, [[0, 1, 3]] * 4, [0] * 4, following)
     case = Case([0, 0], [1, 0], [1, 2], (2, 2, 0, 2), set(), (3, 0))
-    batch, tally, found = started(twin, view, case, 0, twin.CLIENT)
-    now, then = twin.ALL | twin.PRIMARIES, twin.NEXT | twin.NEXT_PRIMARIES
-    assert found == 0
+    batch, tally, flags = started(twin, view, case, 0, twin.CLIENT)
+    current_sets, next_sets = twin.ALL | twin.PRIMARIES, twin.NEXT | twin.NEXT_PRIMARIES
+    assert flags == 0
     assert tally.ask() == [
-        (twin.WRITE, 1, -1, now, int32([0])),
-        (twin.WRITE, 3, -1, now | then, int32([0])),
-        (twin.WRITE, 4, -1, then, int32([0])),
-        (twin.READ, 1, -1, now, int32([1])),
-        (twin.READ, 3, -1, now, int32([1])),
+        (twin.WRITE, 1, -1, current_sets, int32([0])),
+        (twin.WRITE, 3, -1, current_sets | next_sets, int32([0])),
+        (twin.WRITE, 4, -1, next_sets, int32([0])),
+        (twin.READ, 1, -1, current_sets, int32([1])),
+        (twin.READ, 3, -1, current_sets, int32([1])),
     ]
-    assert tally.settle(int32([0]), now) == []
+    assert tally.settle(int32([0]), current_sets) == []
     assert tally.lacking(0) == (twin.NEXT, 1, 3)
-    assert tally.settle(int32([0]), now | then) == []
-    assert tally.settle(int32([0]), then, b"\0") == [0]
+    assert tally.settle(int32([0]), current_sets | next_sets) == []
+    assert tally.settle(int32([0]), next_sets, b"\0") == [0]
     assert (batch.status[0], tally.missed, tally.lacking(0)) == (columns.FAILED, 1, (twin.NEXT, 2, 3))
 
 
 @TWINS
 def test_a_write_that_cannot_reach_the_next_replicas_is_refused_before_anything_is_done(twin):
-    """Reads do not ask them."""
+    """Reads do not contact the next replicas."""
     following = View(2, [[3, 4]] * 4, [[3, NO_NODE]] * 4, [3] * 4)
     view = View(2, [[0, 1]] * 4, [[0, 1]] * 4, [0] * 4, following)
     for next_quorums in ((2, 0), (0, 2), (1, 1)):
         case = Case([0, 0], [1, 0], [2], (2, 2, 0, 0), set(), next_quorums)
-        batch, _, found = started(twin, view, case, 0, twin.CLIENT)
+        batch, _, flags = started(twin, view, case, 0, twin.CLIENT)
         refused = next_quorums != (1, 1)
-        assert found == (twin.NO_QUORUM if refused else 0)
+        assert flags == (twin.NO_QUORUM if refused else 0)
         assert list(batch.routing) == [columns.END if refused else columns.HERE, columns.HERE]
 
 
@@ -257,8 +257,8 @@ def simple(
 
 
 @TWINS
-def test_primaries_are_counted_by_themselves(twin):
-    """PW 2 needs two of those who should hold the key; a node in their place is none."""
+def test_primaries_are_counted_separately(twin):
+    """PW=2 needs two primaries. A fallback does not count."""
     table, batch = simple(twin, [1], reachable=(0, 1, 3))
     tally = twin.Tally(batch, [1])
     assert tally.route(0, 1, table, 1, 2, 0, 2, twin.CLIENT, False) == 0
@@ -275,7 +275,7 @@ def test_primaries_are_counted_by_themselves(twin):
 
 @TWINS
 def test_an_operation_with_a_final_status_stays_as_it_is(twin):
-    """Refused before it was routed: nobody is asked, and its run is told."""
+    """It was refused before routing, so no replica is contacted, and its run is reported."""
     table, batch = simple(twin, [1, 0])
     tally = twin.Tally(batch, [1, 2])
     batch.routing[0], batch.status[0] = columns.END, columns.AGAIN
@@ -285,8 +285,8 @@ def test_an_operation_with_a_final_status_stays_as_it_is(twin):
 
 
 @TWINS
-def test_an_operation_that_is_finished_waits_no_more(twin):
-    """Whatever was counted for it: the batch's time is taken when nothing waits."""
+def test_a_finished_operation_stops_waiting(twin):
+    """This holds whatever replies were counted. The batch's latency is recorded when nothing waits."""
     table, batch = simple(twin, [0, 0])
     tally = twin.Tally(batch, [1, 2])
     tally.route(0, 2, table, 2, 2, 0, 0, twin.CLIENT, False)
@@ -296,20 +296,20 @@ def test_an_operation_that_is_finished_waits_no_more(twin):
 
 
 @TWINS
-def test_runs_that_were_told_are_the_caller_s(twin):
-    """A list that was given out does not change when more is decided."""
+def test_the_list_of_finished_runs_belongs_to_the_caller(twin):
+    """A returned list does not change when more runs are decided."""
     table, batch = simple(twin, [0])
     tally = twin.Tally(batch, [1])
     tally.route(0, 1, table, 2, 2, 0, 0, twin.CLIENT, False)
     tally.ask()
-    told = tally.take()
+    reported = tally.take()
     assert tally.settle(int32([0]), twin.ALL) == [0]
-    assert told == []
+    assert reported == []
 
 
 @TWINS
 def test_a_batch_is_sent_once(twin):
-    """Also where there is nobody to send it to."""
+    """This holds even if there is no other replica to send it to."""
     view = View(1, [[0]] * 4, [[0]] * 4, [0] * 4)
     case = Case([0], [0], [1], (1, 1, 0, 0), set())
     _, tally, _ = started(twin, view, case, 0, twin.CLIENT)
@@ -320,8 +320,8 @@ def test_a_batch_is_sent_once(twin):
 
 
 @TWINS
-def test_a_place_that_nobody_holds_is_nobody_s_share(twin):
-    """A cluster smaller than N."""
+def test_a_replica_slot_without_a_node_gets_no_share(twin):
+    """This happens in a cluster with fewer than N nodes."""
     view = View(3, [[0, 1, NO_NODE]] * 4, [[0, 1, NO_NODE]] * 4, [0] * 4)
     case = Case([0], [1], [1], (1, 2, 0, 0), set())
     _, tally, _ = started(twin, view, case, 0, twin.CLIENT)
@@ -335,7 +335,7 @@ GOOD_TABLE = (1, 0, 2, 1, bytes(4), bytes(4), bytes(4), 1, bytes(4), bytes(4))
 
 @TWINS
 @pytest.mark.parametrize(
-    ("place", "wrong"),
+    ("position", "wrong"),
     [
         (0, -1),
         (0, 17),
@@ -352,13 +352,13 @@ GOOD_TABLE = (1, 0, 2, 1, bytes(4), bytes(4), bytes(4), 1, bytes(4), bytes(4))
         (8, bytes(3)),
         (9, bytes(2)),
     ]
-    + [(place, b"\0\0\2\0") for place in (4, 5, 6, 8, 9)],
+    + [(position, b"\0\0\2\0") for position in (4, 5, 6, 8, 9)],
 )
-def test_tables_that_would_lead_astray_are_refused(twin, place, wrong):
-    """Its numbers are followed without another look."""
+def test_a_table_with_invalid_numbers_is_refused(twin, position, wrong):
+    """The kernel uses the table's numbers without further checks."""
     twin.Table(*GOOD_TABLE)
     with pytest.raises(ValueError, match=r"."):
-        twin.Table(*GOOD_TABLE[:place], wrong, *GOOD_TABLE[place + 1 :])
+        twin.Table(*GOOD_TABLE[:position], wrong, *GOOD_TABLE[position + 1 :])
 
 
 @TWINS
@@ -368,9 +368,9 @@ def test_numbers_out_of_range_are_refused(twin):
         with pytest.raises(ValueError, match="stops"):
             twin.Tally(batch, stops)
     tally = twin.Tally(batch, [2])
-    for stretch in ((-1, 1), (2, 1), (0, 3)):
+    for bounds in ((-1, 1), (2, 1), (0, 3)):
         with pytest.raises(ValueError, match="invalid range"):
-            tally.route(*stretch, table, 1, 1, 0, 0, twin.CLIENT, False)
+            tally.route(*bounds, table, 1, 1, 0, 0, twin.CLIENT, False)
     for quorums in ((17, 1, 0, 0), (1, 1, 0, -1)):
         with pytest.raises(ValueError, match="quorum"):
             tally.route(0, 2, table, *quorums, twin.CLIENT, False)
@@ -392,7 +392,7 @@ def test_numbers_out_of_range_are_refused(twin):
 SITES = View(
     5, [[0, 1, 2, 3, 4]] * 4, [[0, 1, 2, 3, 4]] * 4, [0] * 4, sites=(0, 0, 1, 1, 2, 2), local=(0b111, 2) * 4
 )
-"""Two copies in the own site and in the next one, a single one in the farthest. Node 2 is the witness."""
+"""Two replicas in the local site, two in the next, and one in the farthest. Node 2 is the witness."""
 
 
 @TWINS
@@ -407,22 +407,22 @@ SITES = View(
     ],
 )
 def test_a_write_waits_for_the_sites_it_names(twin, quorum, answers, decides):
-    """The other copies are written all the same, and have no say. It is told whether another site has one."""
-    batch, tally, found = started(twin, SITES, Case([0], [1], [1], (1, quorum, 0, 0), set()), 0, twin.CLIENT)
+    """The other replicas are written too, but do not count. A flag says if the quorum needs another site."""
+    batch, tally, flags = started(twin, SITES, Case([0], [1], [1], (1, quorum, 0, 0), set()), 0, twin.CLIENT)
     sets = {node: sets for what, node, _, sets, _ in tally.ask() if what == twin.WRITE}
-    assert (found, sorted(sets), tally.take()) == (
+    assert (flags, sorted(sets), tally.take()) == (
         0 if quorum == twin.LOCAL else twin.CROSS_SITE,
         [1, 2, 3, 4],
         [],
     )
-    told = {node: tally.settle(int32([0]), sets[node]) for node in answers}
-    assert {node for node, runs in told.items() if runs} == {decides}
+    reported = {node: tally.settle(int32([0]), sets[node]) for node in answers}
+    assert {node for node, runs in reported.items() if runs} == {decides}
     assert batch.status[0] == columns.OK
 
 
 @TWINS
-def test_a_site_that_lacks_copies_is_named(twin):
-    """One of the two nodes there refuses: its site cannot have a majority any more, whatever others say."""
+def test_a_site_that_misses_its_quorum_is_named(twin):
+    """One of the site's two nodes refuses, so the site cannot reach a majority, whatever the others reply."""
     batch, tally, _ = started(twin, SITES, Case([0], [1], [1], (1, twin.EACH, 0, 0), set()), 0, twin.CLIENT)
     sets = {node: sets for _, node, _, sets, _ in tally.ask()}
     assert tally.settle(int32([0]), sets[2], b"\0") == [0]
@@ -432,7 +432,7 @@ def test_a_site_that_lacks_copies_is_named(twin):
 @TWINS
 @pytest.mark.parametrize(("quorum", "at_once"), [(1, []), (2, [1]), (3, [1, 2, 3]), (5, [1, 2, 3, 4])])
 def test_reads_ask_near_replicas_first(twin, quorum, at_once):
-    """Others are spare: they are asked where a near one gives no answer, and count then."""
+    """The others are spares, which are contacted and counted only if a near replica does not answer."""
     _, tally, _ = started(twin, SITES, Case([0], [0], [1], (quorum, 1, 0, 0), set()), 0, twin.CLIENT)
     shares = tally.ask()
     near = [node for what, node, *_ in shares if what == twin.READ]
@@ -443,21 +443,22 @@ def test_reads_ask_near_replicas_first(twin, quorum, at_once):
 
 
 @TWINS
-def test_a_quorum_of_a_site_that_cannot_be_had_is_refused(twin):
-    """A node elsewhere may keep a hint for a copy, and is none of the site's. ``local`` has its voters."""
+def test_an_unreachable_site_quorum_is_refused(twin):
+    """A fallback in another site may store a hint, but does not count for the site. ``local`` has its
+    voters."""
     for fallback_node, each, local in (
         (5, twin.NO_QUORUM, twin.CROSS_SITE),
         (NO_NODE, twin.NO_QUORUM, twin.CROSS_SITE),
         (1, twin.CROSS_SITE, 0),
     ):
         view = SITES._replace(reachable=[[0, fallback_node, 2, 3, 4]] * 4)
-        for quorum, voters, found in (
+        for quorum, voters, flags in (
             (twin.EACH, 0, each),
             (twin.LOCAL, 0b101 | (fallback_node == 1) << 1, local),
             (twin.LOCAL, 0b001, twin.NO_QUORUM),
         ):
             case = Case([0, 0], [1, 0], [2], (quorum, quorum, 0, 0), set())
-            assert started(twin, view._replace(local=(voters, 2) * 4), case, 0, twin.CLIENT)[2] == found
+            assert started(twin, view._replace(local=(voters, 2) * 4), case, 0, twin.CLIENT)[2] == flags
 
 
 def with_update(twin, kinds):
@@ -480,22 +481,22 @@ def table_of_three(twin, me, updater=0):
 @TWINS
 def test_all_operations_on_a_key_wait_with_its_update(twin):
     kinds = columns.GET, columns.CLAIM, columns.SET
-    for me, source, place in (
+    for me, source, routing in (
         (0, twin.CLIENT, columns.ASKING),
         (1, twin.CLIENT, columns.OTHER),
         (0, twin.PEER, columns.ASKING),
     ):
         batch, tally = with_update(twin, kinds)
         assert tally.route(0, 4, table_of_three(twin, me), 2, 2, 0, 0, source, False) == 0
-        assert list(batch.routing) == [place] * 3 + [columns.HERE]
+        assert list(batch.routing) == [routing] * 3 + [columns.HERE]
         asked = [(what, node) for what, node, *_ in tally.ask()]
-        assert asked == ([(twin.FORWARD, 0)] if place == columns.OTHER else [])
+        assert asked == ([(twin.FORWARD, 0)] if routing == columns.OTHER else [])
         assert (tally.take(), tally.finish(int32([0, 1, 2]))) == ([], [0])
 
 
 @TWINS
-def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
-    for kinds, place in (
+def test_a_key_with_two_kinds_of_writes_in_one_batch_needs_a_quorum_read_first(twin):
+    for kinds, routing in (
         ((columns.DELETE, columns.GET, columns.SET), columns.ASKING),
         ((columns.SET, columns.DELETE, columns.GET), columns.ASKING),
         ((columns.SET, columns.GET, columns.SET), columns.HERE),
@@ -506,21 +507,21 @@ def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
             tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) & ~twin.HAS_UPDATES
             == 0
         )
-        assert list(batch.routing) == [place] * 3 + [columns.HERE]
+        assert list(batch.routing) == [routing] * 3 + [columns.HERE]
 
 
 @TWINS
 def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
-    """Only one client is told that it has removed something."""
-    for me, source, place in (
+    """Only one client may get the reply that it removed the key."""
+    for me, source, routing in (
         (0, twin.CLIENT, columns.HERE),
         (1, twin.CLIENT, columns.OTHER),
         (0, twin.PEER, columns.HERE),
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
-        found = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
-        assert found == (twin.HAS_UPDATES if place == columns.HERE else 0)
-        assert list(batch.routing) == [place] * 2 + [columns.HERE]
+        flags = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
+        assert flags == (twin.HAS_UPDATES if routing == columns.HERE else 0)
+        assert list(batch.routing) == [routing] * 2 + [columns.HERE]
 
 
 @TWINS
@@ -557,15 +558,14 @@ def test_a_fallback_counts_for_an_update_only_while_most_primaries_are_down(twin
 
 
 @TWINS
-def test_an_update_that_no_primary_can_take_runs_by_itself(twin):
-    """The write cannot get its quorum."""
+def test_an_update_that_cannot_reach_its_quorum_is_left_to_the_slow_path(twin):
     batch, tally = with_update(twin, [columns.APPEND])
     tally.route(0, 2, table_of_three(twin, 0), 2, 4, 0, 0, twin.CLIENT, False)
     assert (batch.routing[0], batch.status[0]) == (columns.END, columns.AGAIN)
 
 
 @TWINS
-def test_reads_ask_nobody_once_the_replicas_were_asked(twin):
+def test_reads_contact_no_replica_after_the_quorum_read(twin):
     batch, tally = with_update(twin, [columns.GET, columns.CLAIM])
     assert tally.route(0, 3, table_of_three(twin, 1), 3, 2, 3, 0, twin.ASKED, False) == 0
     batch.sets[:], batch.set_offsets[:] = b"ss", int64([0, 0, 1, 2])

@@ -1,6 +1,6 @@
-"""The twins of the quorum kernel count sites alike while nodes stand in for others.
+"""The twins of the quorum kernel count site quorums alike when fallbacks replace primaries.
 
-Hypothesis seldom draws sites, stand-ins and a move together. Most examples in this file have all three.
+Hypothesis seldom draws sites, fallbacks and rebalancing together. Most examples here have all three.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ QUORUMS = (1, 2, quorum.LOCAL, quorum.LOCAL, quorum.EACH)
 
 
 def replicas(rng: random.Random, up: set[int], me: int) -> View:
-    """Nodes that are up stand in for those that are down. One node coordinates all that it is asked for."""
+    """Live nodes are fallbacks for down ones. Node ``me`` coordinates every partition that it serves."""
     n = rng.randint(2, 4)
     view = View(n, [], [], [])
     for _ in range(1 << PARTITION_BITS):

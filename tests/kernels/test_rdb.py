@@ -24,7 +24,7 @@ def outcome(function, *arguments):
 
 
 @TWINS
-def test_the_checksum_may_be_taken_in_pieces(twin):
+def test_the_checksum_can_be_computed_incrementally(twin):
     assert twin.crc64(b"123456789") == 0xE9C6D914C4B8D9CA
     data = random.Random(1).randbytes(40)
     assert {twin.crc64(data[at:], twin.crc64(data[:at])) for at in range(41)} == {reference.crc64(data)}

@@ -1,4 +1,4 @@
-"""A replica's loops: both twins on generated sets, and each rule against the functions on single sets."""
+"""The replica's batch loops: both twins on generated sets, and each rule against the single-set functions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ held_sets = st.one_of(
 
 
 def outlives(expires_at_ms: int, known: bytes) -> bool:
-    """Whether a value expires, and all that the set has heard of does so no later."""
+    """Whether a value expires, and no earlier than everything that the version set has seen."""
     entries, values = versions.decode(known)
     return (
         expires_at_ms >= 0
@@ -67,7 +67,7 @@ OPERATION = st.fixed_dictionaries(
         "ttl_ms": st.just(-1) | st.integers(1, 4),
     }
 )
-FLOOR = st.just(0) | st.integers(0, 20) | st.just(UINT64_MAX)
+FLUSHED_AT = st.just(0) | st.integers(0, 20) | st.just(UINT64_MAX)
 
 
 def get(key: int = 0) -> dict[str, Any]:
@@ -79,7 +79,7 @@ def put(payload: bytes, key: int = 0) -> dict[str, Any]:
 
 
 def batch_of(twin: Any, operations: list[dict[str, Any]], floors: tuple[int, ...] = (0, 0, 0)) -> Any:
-    """A linked batch; keys of one number are in one bucket."""
+    """A linked batch. Each key number has its own bucket."""
     batch = batch_class(twin)()
     for operation in operations:
         if operation["payload"] is None:
@@ -106,7 +106,7 @@ def applied(
 @given(
     st.lists(OPERATION, max_size=10),
     st.lists(held_sets, min_size=3, max_size=3),
-    st.tuples(FLOOR, FLOOR, FLOOR),
+    st.tuples(FLUSHED_AT, FLUSHED_AT, FLUSHED_AT),
     actors,
     st.integers(0, 20) | st.just(UINT64_MAX - 2),
     st.integers(0, 40) | st.just(UINT64_MAX),
@@ -133,7 +133,7 @@ def test_a_batch_equals_one_operation_after_another(
     for i, operation in enumerate(operations):
         key, payload = operation["key"], operation["payload"]
         known, digest = current[key], bytes([key]) * 16
-        expected, made = columns.AGAIN, b""
+        expected, new_set = columns.AGAIN, b""
         assert prints[0][i] == versions.fingerprint(digest, known or b"")
         if known is not None and payload is None and not refused[key]:
             value = versions.newest(known, floors[key], now_ms)
@@ -153,38 +153,38 @@ def test_a_batch_equals_one_operation_after_another(
             if expected == columns.OK:
                 expires_at_ms = -1 if operation["ttl_ms"] < 0 else now_ms + operation["ttl_ms"]
                 writer = versions.ephemeral(actor) if outlives(expires_at_ms, known) else actor
-                made = versions.event(
+                new_set = versions.event(
                     known, None, writer, timestamp, expires_at_ms=expires_at_ms, payload=payload
                 )
-                current[key] = made
+                current[key] = new_set
                 minted = max(minted, timestamp)
         if payload is not None:
             refused[key] = expected != columns.OK
-        assert (batch.status[i], batch.set(i)) == (expected, made)
+        assert (batch.status[i], batch.set(i)) == (expected, new_set)
         assert prints[1][i] == versions.fingerprint(digest, current[key] or b"")
     assert last == minted
 
 
 @TWINS
 def test_full_set_refuses_the_write_and_keeps_what_it_has(twin):
-    """64 actors are the limit for a stranger, not for one of the 64, and not for readers."""
-    crowd = versions.event(
+    """The limit of 64 actors refuses a new actor, but not one of the 64, and not readers."""
+    full_set = versions.event(
         versions.encode([(actor, 1) for actor in range(63)], []), None, 63, 2, payload=b"held"
     )
     operations = [get(), put(b"new"), get()]
-    batch = applied(twin, operations, [(STORED, crowd)], 10, 100, 0, actor=99)
-    # The read behind the write is tried again after it.
+    batch = applied(twin, operations, [(STORED, full_set)], 10, 100, 0, actor=99)
+    # The read after the write is retried after it.
     assert list(batch.status) == [columns.OK, columns.LIMIT, columns.AGAIN]
     assert values_of(batch)[0] == b"held"
-    batch = applied(twin, operations, [(STORED, crowd)], 10, 100, 0, actor=5)
+    batch = applied(twin, operations, [(STORED, full_set)], 10, 100, 0, actor=5)
     assert list(batch.status) == [columns.OK] * 3
     assert values_of(batch) == [b"held", b"", b"new"]
     assert len(versions.context(batch.set(1))) == 64
 
 
-def test_room_for_both_names_that_a_batch_writes_a_key_under():
-    """A SET after a SETEX of the same key wrote behind the end of a buffer. Debug allocations notice."""
-    story = """
+def test_a_batch_reserves_space_for_both_actors_that_may_write_a_key():
+    """A SET after a SETEX of the same key used to overrun a buffer. The debug allocator detects that."""
+    script = """
 from sadik.kernels import batch as columns, digest, replica, versions
 batch = columns.Batch()
 for number in range(300):
@@ -197,8 +197,10 @@ replica.apply(batch, absent, 7, 1, 1 << 62, 1)
 assert [len(versions.decode(batch.set(at))[0]) for at in range(batch.count)] == [1, 2] * 300
 """
     environment = {**os.environ, "PYTHONMALLOC": "debug"}
-    ended = subprocess.run([sys.executable, "-c", story], check=False, capture_output=True, env=environment)
-    assert ended.returncode == 0, ended.stderr.decode()
+    process = subprocess.run(
+        [sys.executable, "-c", script], check=False, capture_output=True, env=environment
+    )
+    assert process.returncode == 0, process.stderr.decode()
 
 
 @TWINS
@@ -212,12 +214,12 @@ def test_thousand_reads_of_one_written_value_are_one_copy(twin):
 
 
 @TWINS
-def test_only_what_is_coordinated_here_is_done(twin):
-    """The rest of the batch keeps its statuses, and makes no set."""
+def test_only_locally_coordinated_operations_are_applied(twin):
+    """The other operations keep their statuses, and produce no version set."""
     held = versions.event(b"", None, 9, 5, payload=b"held")
     batch = batch_of(twin, [put(b"a"), get(), put(b"b", 1), get(1)])
-    for place in (columns.OTHER, columns.END, columns.FALLBACK, columns.HERE_BLIND):
-        batch.routing[0] = batch.routing[1] = place
+    for routing in (columns.OTHER, columns.END, columns.FALLBACK, columns.HERE_BLIND):
+        batch.routing[0] = batch.routing[1] = routing
         batch.status[0] = batch.status[1] = columns.FAILED
         twin.apply(batch, read_for([0, 0, 1, 1], [(STORED, held), (ABSENT, b"")]), 1, 10, 100, 0)
         assert list(batch.status) == [columns.FAILED, columns.FAILED, columns.OK, columns.OK]
@@ -226,8 +228,8 @@ def test_only_what_is_coordinated_here_is_done(twin):
 
 
 @TWINS
-def test_operations_that_nothing_was_read_for_are_left_alone(twin):
-    """The engine stops at its limit; the rest comes again."""
+def test_operations_whose_records_were_not_read_are_left_alone(twin):
+    """The engine stops reading at its limit, and the remaining operations are retried."""
     batch = batch_of(twin, [put(b"a"), put(b"b", 1)])
     batch.status[1] = columns.AGAIN
     assert twin.apply(batch, read_for([0], [(ABSENT, b"")]), 1, 10, 100, 0) == 10
@@ -235,7 +237,7 @@ def test_operations_that_nothing_was_read_for_are_left_alone(twin):
 
 
 @TWINS
-def test_no_operation_is_no_work(twin):
+def test_an_empty_batch_does_nothing(twin):
     batch = batch_of(twin, [])
     assert twin.apply(batch, read_for([], []), 1, 1, 1, 0) == 0
     assert twin.merge(batch, read_for([], []), 1) == (0, 0)
@@ -260,7 +262,7 @@ BAD_COLUMNS = [
 @TWINS
 @pytest.mark.parametrize(("column", "code", "wrong"), BAD_COLUMNS)
 def test_every_column_is_checked_before_the_loop(twin, column, code, wrong):
-    """The loop runs unchecked: each index and length it follows is proved first, and nothing was done."""
+    """The loop has no bounds checks, so every index and length is validated before anything is changed."""
     batch = batch_of(twin, [put(b"abc"), get()])
     before = getattr(batch, column)[:]
     set_numbers(getattr(batch, column), code, wrong)
@@ -286,7 +288,7 @@ BAD_READS = [
 
 @TWINS
 @pytest.mark.parametrize("stored", BAD_READS)
-def test_what_was_read_is_checked_before_the_loop(twin, stored):
+def test_the_engines_read_result_is_checked_before_the_loop(twin, stored):
     for use in (
         lambda batch: twin.apply(batch, stored, 1, 1, 100, 0),
         lambda batch: twin.merge(batch, stored, 100),
@@ -318,7 +320,9 @@ def merged(
     twin: Any, items: list[tuple[int, bytes, bool]], held: list[tuple[int, bytes]], limit: int = UINT64_MAX
 ) -> tuple[Any, tuple[int, int]]:
     """The batch, and the result, of merging (key, set, newest only) into what is stored."""
-    batch = batch_class(twin).of_sets([(bytes([key]) * 16, NAME, one) for key, one, _ in items], merging=True)
+    batch = batch_class(twin).of_sets(
+        [(bytes([key]) * 16, NAME, version_set) for key, version_set, _ in items], merging=True
+    )
     for i, (key, _, newest_only) in enumerate(items):
         batch.set_bucket(i, i + 1, key, 0, newest_only)
     return batch, twin.merge(batch, read_for([key for key, _, _ in items], held), limit)
@@ -326,7 +330,7 @@ def merged(
 
 @given(MERGE_CASES, st.lists(held_sets, min_size=4, max_size=4), st.sampled_from([UINT64_MAX, 50, 0]))
 def test_merge_twins_agree(items, held, limit):
-    """Whatever is stored and whatever comes, valid or not."""
+    """They agree for any stored and incoming sets, valid or not."""
     seen = [merged(twin, items, held, limit) for twin in (native, reference)]
     assert seen[0][1] == seen[1][1]
     assert shown(seen[0][0]) == shown(seen[1][0])
@@ -335,20 +339,19 @@ def test_merge_twins_agree(items, held, limit):
 
 @TWINS
 @given(base=stored_sets, incoming=stored_sets)
-def test_merge_is_that_of_single_sets(twin, base, incoming):
-    """The loop decides nothing of its own."""
+def test_batch_merge_equals_the_merge_of_single_sets(twin, base, incoming):
     batch, (timestamp_last, _) = merged(twin, [(0, incoming, False)], [(STORED if base else ABSENT, base)])
-    wanted = versions.merge(base, incoming)
+    expected = versions.merge(base, incoming)
     if not incoming:
         assert batch.status[0] == twin.INVALID
-    elif wanted == base:
+    elif expected == base:
         assert (batch.status[0], batch.set(0)) == (twin.KNOWN, b"")
     else:
-        assert (batch.status[0], batch.set(0)) == (twin.MERGED, wanted)
-        assert batch.flags[0] == (segment.FLAG_DEAD if versions.is_dead(wanted) else 0)
+        assert (batch.status[0], batch.set(0)) == (twin.MERGED, expected)
+        assert batch.flags[0] == (segment.FLAG_DEAD if versions.is_dead(expected) else 0)
         assert timestamp_last == versions.timestamp_max(incoming)
         prints = [items_of(column, "Q", 1)[0] for column in (batch.before, batch.after)]
-        assert prints == [versions.fingerprint(bytes(16), one) for one in (base, wanted)]
+        assert prints == [versions.fingerprint(bytes(16), version_set) for version_set in (base, expected)]
 
 
 def written(actor: int, timestamp: int, payload: bytes, current: bytes = b"") -> bytes:
@@ -356,27 +359,29 @@ def written(actor: int, timestamp: int, payload: bytes, current: bytes = b"") ->
 
 
 @TWINS
-def test_second_set_of_a_key_meets_the_first(twin):
+def test_second_set_of_a_key_is_merged_with_the_first(twin):
     """Within a batch operations on one key take effect in order."""
-    one, other = written(1, 10, b"a"), written(2, 11, b"b")
-    batch, _ = merged(twin, [(0, one, False), (0, other, False), (0, one, False)], [(ABSENT, b"")])
+    first, second = written(1, 10, b"a"), written(2, 11, b"b")
+    batch, _ = merged(twin, [(0, first, False), (0, second, False), (0, first, False)], [(ABSENT, b"")])
     assert list(batch.status) == [twin.MERGED, twin.MERGED, twin.KNOWN]
-    assert bytes(batch.sets) == one + versions.merge(one, other)
+    assert bytes(batch.sets) == first + versions.merge(first, second)
 
 
 @TWINS
 def test_unreadable_record_is_healed_and_counted(twin):
-    """An unreadable set counts as nothing, and the caller learns of it."""
-    one = written(1, 10, b"a")
-    batch, found = merged(twin, [(0, one, False), (1, one, False)], [(ERROR, b""), (STORED, b"garbage")])
-    assert (list(batch.status), found) == ([twin.MERGED, twin.MERGED], (10, 2))
+    """An unreadable set is treated as absent, and is reported to the caller."""
+    incoming = written(1, 10, b"a")
+    batch, result = merged(
+        twin, [(0, incoming, False), (1, incoming, False)], [(ERROR, b""), (STORED, b"garbage")]
+    )
+    assert (list(batch.status), result) == ([twin.MERGED, twin.MERGED], (10, 2))
 
 
 @TWINS
-def test_stamps_from_the_future_are_not_merged(twin):
-    """A stamp beyond the limit would drive every clock that meets it."""
-    batch, found = merged(twin, [(0, written(1, 10, b"a"), False)], [(ABSENT, b"")], limit=9)
-    assert (list(batch.status), found) == ([twin.CLOCK], (0, 0))
+def test_timestamps_from_the_future_are_not_merged(twin):
+    """A timestamp beyond the limit would advance every clock that sees it."""
+    batch, result = merged(twin, [(0, written(1, 10, b"a"), False)], [(ABSENT, b"")], limit=9)
+    assert (list(batch.status), result) == ([twin.CLOCK], (0, 0))
 
 
 @TWINS
@@ -384,8 +389,8 @@ def test_stamps_from_the_future_are_not_merged(twin):
     ("known", "incoming", "status"),
     [(9, 10, "CLOCK"), (10, 11, "MERGED"), (10, 10 + 2**32, "MERGED"), (10, 11 + 2**32, "CLOCK")],
 )
-def test_what_is_ahead_already_goes_on_from_there(twin, known, incoming, status):
-    """A key that a clock has written that was ahead; others are not drawn along."""
+def test_a_key_whose_timestamp_is_already_ahead_accepts_slightly_later_ones(twin, known, incoming, status):
+    """The key was written by a node with a fast clock. Other keys keep the normal limit."""
     items = [(0, written(2, incoming, b"new"), False)]
     batch, _ = merged(twin, items, [(STORED, written(1, known, b"old"))], limit=9)
     assert list(batch.status) == [getattr(twin, status)]
@@ -393,17 +398,17 @@ def test_what_is_ahead_already_goes_on_from_there(twin, known, incoming, status)
 
 @TWINS
 def test_newest_only_bucket_keeps_one_value(twin):
-    """``lww``: an older value changes nothing but what was seen; a newer one replaces."""
+    """With ``lww``, an older value only extends the vector clock, and a newer one replaces the value."""
     old, new = written(1, 10, b"old"), written(2, 11, b"new")
     batch, _ = merged(twin, [(0, new, True), (1, old, True)], [(STORED, old), (STORED, new)])
-    wanted = versions.keep_newest(versions.merge(old, new))
-    assert bytes(batch.sets) == wanted + wanted
-    assert [value.payload for value in versions.siblings(wanted, 0, 0)] == [b"new"]
+    expected = versions.keep_newest(versions.merge(old, new))
+    assert bytes(batch.sets) == expected + expected
+    assert [value.payload for value in versions.siblings(expected, 0, 0)] == [b"new"]
 
 
 @TWINS
-def test_limit_of_the_format_is_a_status(twin):
-    """More entries than the format holds: refused for this set alone."""
+def test_exceeding_the_format_limit_gives_a_status_instead_of_an_error(twin):
+    """Only the set with too many entries is refused."""
     many = versions.encode([(actor, 1) for actor in range(1, 65536)], [])
     other = written(70000, 10, b"a")
     batch, _ = merged(twin, [(0, other, False), (1, other, False)], [(STORED, many), (ABSENT, b"")])
@@ -416,8 +421,8 @@ def test_limit_of_the_format_is_a_status(twin):
 )
 def test_sets_to_merge_are_checked_before_the_loop(twin, case):
     column, code, wrong = case
-    one = written(1, 10, b"a")
-    batch = batch_class(twin).of_sets([(bytes(16), NAME, one)] * 2, merging=True)
+    incoming = written(1, 10, b"a")
+    batch = batch_class(twin).of_sets([(bytes(16), NAME, incoming)] * 2, merging=True)
     set_numbers(getattr(batch, column), code, wrong)
     with pytest.raises(ValueError, match=r"."):
         twin.merge(batch, read_for([0, 0], [(ABSENT, b"")]), UINT64_MAX)
@@ -431,22 +436,22 @@ def test_sets_to_merge_are_checked_before_the_loop(twin, case):
     st.lists(held_sets, min_size=4, max_size=4),
 )
 def test_compare_twins_agree(reads, held):
-    """Same, different or unreadable: as the fingerprints of single sets say."""
+    """The status (same, different or unreadable) follows from the fingerprints of the single sets."""
     keys = [key for key, _ in reads]
     prints = [versions.fingerprint(bytes([key]) * 16, theirs) for key, theirs in reads]
     count, *stored = read_for(keys, held)
     arguments = (count, digests_of(keys), struct.pack(f"={count}Q", *prints), *stored)
-    found = native.compare_batch(*arguments)
-    assert tuple(found) == tuple(reference.compare_batch(*arguments))
-    offsets = items_of(found.set_offsets, "q", count + 1)
+    result = native.compare_batch(*arguments)
+    assert tuple(result) == tuple(reference.compare_batch(*arguments))
+    offsets = items_of(result.set_offsets, "q", count + 1)
     for i, key in enumerate(keys):
         status, data = held[key]
         print_ = outcome(lambda: versions.fingerprint(bytes([key]) * 16, data))  # noqa: B023
         expected = native.DIFFERENT if print_ != prints[i] else native.SAME
         if status == ERROR or isinstance(print_, type):
             expected = native.UNREADABLE
-        assert found.status[i] == expected
-        assert found.sets[offsets[i] : offsets[i + 1]] == (data if expected == native.DIFFERENT else b"")
+        assert result.status[i] == expected
+        assert result.sets[offsets[i] : offsets[i + 1]] == (data if expected == native.DIFFERENT else b"")
 
 
 @TWINS
@@ -454,7 +459,7 @@ def test_short_buffers_are_refused(twin):
     """Every buffer is checked before the loop."""
     good = (1, bytes(16), bytes(8), b"\1", b"", bytes(16))
     assert list(twin.compare_batch(*good).status) == [twin.SAME]
-    for place, wrong in (
+    for position, wrong in (
         (0, -1),
         (0, 2),
         (1, bytes(15)),
@@ -464,12 +469,12 @@ def test_short_buffers_are_refused(twin):
         (5, bytes(15)),
     ):
         with pytest.raises(ValueError, match=r"."):
-            twin.compare_batch(*good[:place], wrong, *good[place + 1 :])
+            twin.compare_batch(*good[:position], wrong, *good[position + 1 :])
 
 
 @TWINS
 def test_a_look_takes_fingerprints_and_marks_what_cannot_be_read(twin):
-    """The own copy counts for a read only if there is one."""
+    """The local replica counts for a read only if its record is readable."""
     held = [(STORED, written(1, 10, b"a")), (ABSENT, b""), (ERROR, b""), (STORED, b"garbage")]
     batch = batch_of(twin, [get(key % 3) for key in range(5)])
     batch.routing[4] = columns.HERE_BLIND
@@ -481,16 +486,16 @@ def test_a_look_takes_fingerprints_and_marks_what_cannot_be_read(twin):
 
 @pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 @given(st.lists(st.tuples(stored_sets, stored_sets.filter(bool)), min_size=1, max_size=4), st.integers(0, 4))
-def test_finished_sets_are_described_as_one_by_one(twin, pairs, now_ms):
+def test_describe_equals_the_single_set_functions(twin, pairs, now_ms):
     digests = [bytes([number]) * 16 for number in range(len(pairs))]
-    batch = batch_class(twin).of_sets([(digests[at], NAME, made) for at, (_, made) in enumerate(pairs)])
-    twin.describe(batch, [met for met, _ in pairs], now_ms)
+    batch = batch_class(twin).of_sets([(digests[at], NAME, new_set) for at, (_, new_set) in enumerate(pairs)])
+    twin.describe(batch, [old_set for old_set, _ in pairs], now_ms)
     before, after, due = (
         memoryview(column).cast(code)
         for column, code in ((batch.before, "Q"), (batch.after, "Q"), (batch.due, "q"))
     )
-    for at, (met, made) in enumerate(pairs):
-        assert before[at] == (versions.fingerprint(digests[at], met) if met else 0)
-        assert after[at] == versions.fingerprint(digests[at], made)
-        assert due[at] == versions.due(made, met, now_ms)
-        assert bool(batch.flags[at]) == versions.is_dead(made)
+    for at, (old_set, new_set) in enumerate(pairs):
+        assert before[at] == (versions.fingerprint(digests[at], old_set) if old_set else 0)
+        assert after[at] == versions.fingerprint(digests[at], new_set)
+        assert due[at] == versions.due(new_set, old_set, now_ms)
+        assert bool(batch.flags[at]) == versions.is_dead(new_set)

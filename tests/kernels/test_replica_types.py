@@ -52,11 +52,11 @@ def applied(
     batch.set_bucket(0, batch.count, 7, timestamp(-3))
     data = [held[name] for name, _, _ in operations]
     offsets = [0]
-    for one in data:
-        offsets.append(offsets[-1] + len(one))
+    for version_set in data:
+        offsets.append(offsets[-1] + len(version_set))
     stored = (
         len(data),
-        bytes(not one for one in data),
+        bytes(not version_set for version_set in data),
         b"".join(data),
         struct.pack(f"={len(offsets)}q", *offsets),
     )
@@ -96,11 +96,13 @@ commands = st.lists(st.one_of(st.tuples(operation()), st.just(FIRST_ELEMENT)), m
 
 @given(commands, held, st.booleans(), st.sampled_from([0, 1, timestamp(-1), timestamp(9)]))
 def test_twins_do_the_same(parts, stored, asks, earliest):
-    operations = [one for part in parts for one in part]
+    operations = [op for part in parts for op in part]
     pair = [(native_batch, native), (reference_batch, reference)]
-    one, other = (applied(columns, twin, operations, stored, asks, earliest) for columns, twin in pair)
-    assert {name: bytes(getattr(one, name)) for name in COLUMNS} == {
-        name: bytes(getattr(other, name)) for name in COLUMNS
+    native_result, reference_result = (
+        applied(columns, twin, operations, stored, asks, earliest) for columns, twin in pair
+    )
+    assert {name: bytes(getattr(native_result, name)) for name in COLUMNS} == {
+        name: bytes(getattr(reference_result, name)) for name in COLUMNS
     }
 
 
@@ -116,7 +118,7 @@ def test_increments_of_a_batch_follow_each_other() -> None:
     assert len(versions.decode(batch.set(4))[1]) == 1
 
 
-def test_an_update_is_dated_right_above_what_it_knows() -> None:
+def test_an_update_is_backdated_to_just_above_the_version_that_it_read() -> None:
     operations = [(0, CLAIM, b"a"), (0, APPEND, b"b"), (0, SET, b"c")]
     batch = applied(native_batch, native, operations, [b""] * 4, earliest=timestamp(-1))
     assert [versions.timestamp_max(batch.set(i)) for i in range(3)] == [
@@ -126,9 +128,9 @@ def test_an_update_is_dated_right_above_what_it_knows() -> None:
     ]
 
 
-def test_the_first_element_makes_the_collection() -> None:
-    made = [(0, LOOK_AT_KEY, b""), (0, MAKE, b"\2"), (2, LOOK, b""), (2, SET, b"8"), (2, GET, b"")]
-    batch = applied(native_batch, native, [*made, *made], [b""] * 4)
+def test_the_first_element_creates_the_collection() -> None:
+    operations = [(0, LOOK_AT_KEY, b""), (0, MAKE, b"\2"), (2, LOOK, b""), (2, SET, b"8"), (2, GET, b"")]
+    batch = applied(native_batch, native, [*operations, *operations], [b""] * 4)
     nothing = native_batch.NOTHING
     assert list(batch.status) == [nothing, 0, nothing, 0, 0, 0, nothing, 0, 0, 0]
     view = typed.look(batch.set(1), 0, NOW)
@@ -136,7 +138,7 @@ def test_the_first_element_makes_the_collection() -> None:
 
 
 def test_a_new_collection_waits_for_the_other_replicas():
-    """So do the later operations on its key. Earlier ones, and those on a known collection, are done."""
+    """So do later operations on its key. Earlier ones, and those on an existing collection, are applied."""
     operations = [(0, GET, b""), *FIRST_ELEMENT, (0, GET, b"")]
     batch = applied(native_batch, native, operations, [b""] * 4, asks=True)
     assert list(batch.routing) == [native_batch.HERE] + [native_batch.ASKING] * 5
@@ -160,7 +162,7 @@ def test_elements_are_seen_through_their_key() -> None:
     ]
     batch = applied(native_batch, native, operations, [head(typed.HASH, timestamp(0)), b"", field, b""])
     assert (bytes(batch.status), bytes(batch.values)) == (bytes(6), b"7810")
-    # Without a head there is no field, and a set is no hash.
+    # Without a head there is no field, and a set is not a hash.
     again, nothing = native_batch.AGAIN, native_batch.NOTHING
     for stored, statuses in (
         (b"", [nothing, nothing, again, again, again, again]),
@@ -171,15 +173,15 @@ def test_elements_are_seen_through_their_key() -> None:
         assert list(batch.status) == statuses
 
 
-def without_overflow(story: str) -> None:
-    """Run ``story`` where allocations notice a byte behind their end."""
+def without_overflow(script: str) -> None:
+    """Run ``script`` under the debug allocator, which detects a write beyond the end of a buffer."""
     environment = {**os.environ, "PYTHONMALLOC": "debug"}
-    lines = f"from tests.kernels.test_replica_types import *\n{story}"
-    ended = subprocess.run([sys.executable, "-c", lines], check=False, capture_output=True, env=environment)
-    assert ended.returncode == 0, ended.stderr.decode()
+    lines = f"from tests.kernels.test_replica_types import *\n{script}"
+    process = subprocess.run([sys.executable, "-c", lines], check=False, capture_output=True, env=environment)
+    assert process.returncode == 0, process.stderr.decode()
 
 
-def test_every_series_that_a_batch_begins_has_room() -> None:
+def test_a_batch_reserves_space_for_every_series_that_it_begins() -> None:
     """A SET ends a series: the next ADD begins another one, whose actor the set keeps."""
     without_overflow("""
 for rounds in range(2, 40):
@@ -189,8 +191,8 @@ for rounds in range(2, 40):
 """)
 
 
-def test_looking_at_a_long_counter_has_room() -> None:
-    """The longest text of a counter is longer than what a LOOK answers."""
+def test_a_look_at_a_long_counter_does_not_overrun_its_buffer() -> None:
+    """The longest text of a counter is longer than the answer of a LOOK."""
     without_overflow("""
 counter = typed.increment(b"", 0, 9, timestamp(0), -(2**63) * 10**17 + 1)
 for count in range(1, 40):
@@ -199,14 +201,14 @@ for count in range(1, 40):
 """)
 
 
-def test_the_least_of_all_sums_is_left_to_a_command_of_its_own() -> None:
+def test_the_minimum_sum_is_left_to_the_slow_path() -> None:
     counter = typed.increment(b"", 0, 9, timestamp(0), -(2**127))
     for columns, twin in ((native_batch, native), (reference_batch, reference)):
         batch = applied(columns, twin, [(0, GET, b"")], [counter] * 4)
         assert (bytes(batch.status), bytes(batch.values)) == (bytes([native_batch.AGAIN]), b"")
 
 
-def test_a_key_is_written_again_and_again_under_both_names_of_a_batch() -> None:
+def test_a_key_is_written_repeatedly_under_both_actors_of_a_batch() -> None:
     batch = native_batch.Batch()
     for ttl_ms in (1000, -1, -1, 1000, -1):
         batch.append(SET, KEY, b"", ttl_ms)
@@ -227,18 +229,23 @@ def test_scores_add_up_to_the_nearest_number(amounts: list[bytes], base: float) 
     member = versions.event(b"", None, 1, timestamp(1), payload=struct.pack("<d", base))
     operations = [(0, LOOK_AT_KEY, b""), *((3, SCORE, amount) for amount in amounts)]
     stored = [head(typed.SORTED, timestamp(0)), b"", b"", member]
-    one = applied(native_batch, native, operations, stored)
-    other = applied(reference_batch, reference, operations, stored)
-    assert bytes(one.status) == bytes(other.status)
-    assert (bytes(one.values), bytes(one.sets)) == (bytes(other.values), bytes(other.sets))
+    native_result = applied(native_batch, native, operations, stored)
+    reference_result = applied(reference_batch, reference, operations, stored)
+    assert bytes(native_result.status) == bytes(reference_result.status)
+    assert (bytes(native_result.values), bytes(native_result.sets)) == (
+        bytes(reference_result.values),
+        bytes(reference_result.sets),
+    )
     totals = accumulate((Fraction(text.decode()) for text in amounts[:-1]), initial=0)
     if abs(base) >= 2**51 or max(map(abs, totals)) >= 2**50:
         # The handler rounds large scores.
-        assert one.status[-1] == native_batch.AGAIN
+        assert native_result.status[-1] == native_batch.AGAIN
         return
-    assert bytes(one.status) == bytes(len(operations))
-    (start,) = struct.unpack_from("=q", one.value_starts, 8 * len(amounts))
-    assert float(one.values[start:]) == base + float(sum(Fraction(text.decode()) for text in amounts))
+    assert bytes(native_result.status) == bytes(len(operations))
+    (start,) = struct.unpack_from("=q", native_result.value_starts, 8 * len(amounts))
+    assert float(native_result.values[start:]) == base + float(
+        sum(Fraction(text.decode()) for text in amounts)
+    )
 
 
 def test_an_append_keeps_expiry_and_metadata_and_a_claim_keeps_the_value() -> None:
@@ -251,8 +258,8 @@ def test_an_append_keeps_expiry_and_metadata_and_a_claim_keeps_the_value() -> No
         assert (value.expires_at_ms, value.metadata, value.payload) == (NOW + 50, b"type", b"abcd")
 
 
-def test_appends_to_a_long_value_end_before_they_fill_the_memory() -> None:
-    """Each one makes a whole version set."""
+def test_appends_to_a_long_value_stop_before_they_exhaust_memory() -> None:
+    """Each append creates a whole new version set."""
     without_overflow("""
 old = versions.event(b"", None, 1, timestamp(1), payload=bytes(1 << 20))
 for columns, twin in ((native_batch, native), (reference_batch, reference)):

@@ -1,4 +1,4 @@
-"""The RESP parser and its plain twin: the same cases on both."""
+"""The RESP parser and its Python twin, on the same cases."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from tests.kernels.fuzz_resp import PREFIX, ROOMS, Limits, command, operations, 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 
 MIB = 1 << 20
-ROOMY = Limits(bulk_bytes_max=512 * MIB, request_bytes_max=1024 * MIB, arguments_max=MIB)
+LARGE_LIMITS = Limits(bulk_bytes_max=512 * MIB, request_bytes_max=1024 * MIB, arguments_max=MIB)
 
-# Every kind of thing that can be sent, twice over in places so that state left behind would show.
+# Every kind of input, some of it twice, so that leftover parser state would show.
 CONVERSATION = (
     command(b"SET", b"key", b"value")
     + command(b"get", b"key")
@@ -38,7 +38,7 @@ CONVERSATION = (
     + command(b"SET", b"k", b"v", b"XX")
     + command(b"GET", b"key")
 )
-SAID = [
+PARSED = [
     (1, PREFIX + b"\0\3key", b"value", -1),
     (0, PREFIX + b"\0\3key", b"", -1),
     [b"PING"],
@@ -81,24 +81,24 @@ def test_a_command_beyond_a_limit_is_not_dropped(twin: Any, lowered: int | None)
 
 
 @TWINS
-def test_conversation_is_understood_in_one_piece(twin: Any) -> None:
-    assert run(twin, ROOMY, [CONVERSATION]) == SAID
+def test_conversation_is_parsed_in_one_piece(twin: Any) -> None:
+    assert run(twin, LARGE_LIMITS, [CONVERSATION]) == PARSED
 
 
 @TWINS
 def test_any_single_cut_changes_nothing(twin: Any) -> None:
     """TCP cuts anywhere, also inside a CRLF, a number, or the bytes skipped after a bulk string."""
     for at in range(len(CONVERSATION) + 1):
-        assert run(twin, ROOMY, [CONVERSATION[:at], CONVERSATION[at:]]) == SAID, at
+        assert run(twin, LARGE_LIMITS, [CONVERSATION[:at], CONVERSATION[at:]]) == PARSED, at
 
 
 @TWINS
 def test_byte_by_byte_changes_nothing(twin: Any) -> None:
-    assert run(twin, ROOMY, [bytes([byte]) for byte in CONVERSATION]) == SAID
+    assert run(twin, LARGE_LIMITS, [bytes([byte]) for byte in CONVERSATION]) == PARSED
 
 
 @TWINS
-def test_other_buffers_are_copied(twin: Any) -> None:
+def test_mutable_buffers_are_copied(twin: Any) -> None:
     """The owner may reuse its receive buffer as soon as ``feed`` returns."""
     parser, batch = twin.Parser(100, 1000), batch_class(twin)(4, 100)
     buffer = bytearray(command(b"PING", b"abc"))
@@ -114,14 +114,14 @@ def test_other_buffers_are_copied(twin: Any) -> None:
     st.lists(st.integers(0, len(CONVERSATION)), max_size=6),
     st.lists(st.sampled_from(ROOMS), min_size=1, max_size=5),
 )
-def test_cuts_and_room_change_nothing(cuts: list[int], rooms: list[int]) -> None:
+def test_input_cuts_and_batch_capacity_change_nothing(cuts: list[int], rooms: list[int]) -> None:
     """However input and batches are cut, operations and commands come out in the order sent."""
     edges = [0, *sorted(cuts), len(CONVERSATION)]
     pieces = [CONVERSATION[start:stop] for start, stop in pairwise(edges)]
-    small = ROOMY._replace(operations_max=2, bytes_max=600)
+    small = LARGE_LIMITS._replace(operations_max=2, bytes_max=600)
     for twin in (native, reference):
         turns = iter(rooms * 1000)
-        assert run(twin, small, pieces, lambda turns=turns: next(turns)) == SAID
+        assert run(twin, small, pieces, lambda turns=turns: next(turns)) == PARSED
 
 
 @TWINS
@@ -160,13 +160,13 @@ def test_cuts_and_room_change_nothing(cuts: list[int], rooms: list[int]) -> None
     ],
     ids=lambda value: repr(value[:24]),
 )
-def test_malformed_input_is_refused_in_redis_words(twin: Any, sent: bytes, text: str) -> None:
-    """Commands before the error stay valid, those behind it are dropped, and cuts change nothing."""
+def test_malformed_input_is_refused_with_the_error_text_of_redis(twin: Any, sent: bytes, text: str) -> None:
+    """Commands before the error stay valid, those after it are dropped, and cuts change nothing."""
     before = command(b"SET", b"k", b"v") + command(b"PING")
     expected = [(1, PREFIX + b"\0\1k", b"v", -1), [b"PING"], f"Protocol error: {text}"]
-    assert run(twin, ROOMY, [before + sent + command(b"PING")]) == expected
+    assert run(twin, LARGE_LIMITS, [before + sent + command(b"PING")]) == expected
     if len(sent) < 1000:
-        assert run(twin, ROOMY, [bytes([byte]) for byte in before + sent]) == expected
+        assert run(twin, LARGE_LIMITS, [bytes([byte]) for byte in before + sent]) == expected
 
 
 @TWINS
@@ -186,47 +186,49 @@ def test_after_an_error_nothing_is_parsed(twin: Any) -> None:
     "sent",
     [b"POST / HTTP/1.1\r\n", b"hOsT: x\r\n", command(b"post"), command(b"HOST:", b"x"), b"\r\nPost\n"],
 )
-def test_a_browser_is_cut_off_without_a_word(twin: Any, sent: bytes) -> None:
-    """A page can make a browser post to this port: what follows such a line in the body must never run."""
-    assert run(twin, ROOMY, [sent + command(b"SET", b"k", b"v")]) == [""]
+def test_an_http_request_closes_the_connection_without_a_reply(twin: Any, sent: bytes) -> None:
+    """A web page can make a browser POST to this port, and commands in the request body must never run."""
+    assert run(twin, LARGE_LIMITS, [sent + command(b"SET", b"k", b"v")]) == [""]
 
 
 @TWINS
 @pytest.mark.parametrize(
     "sent", [b"POSTS\r\n", b"Host\r\n", command(b"GET", b"POST"), command(b"ECHO", b"Host:")]
 )
-def test_only_those_two_words_cut_off(twin: Any, sent: bytes) -> None:
-    assert run(twin, ROOMY._replace(batched=False), [sent])[-1] == 0
+def test_only_the_commands_post_and_host_close_the_connection(twin: Any, sent: bytes) -> None:
+    assert run(twin, LARGE_LIMITS._replace(batched=False), [sent])[-1] == 0
 
 
 @TWINS
-def test_stranger_is_held_to_smaller_limits(twin: Any) -> None:
+def test_unauthenticated_client_has_smaller_limits(twin: Any) -> None:
     """Before AUTH a connection must not be able to make the node hold much."""
-    stranger = ROOMY._replace(authenticated=False, batched=False)
+    unauthenticated = LARGE_LIMITS._replace(authenticated=False, batched=False)
     ten, eleven = command(*[b"x"] * 10), command(*[b"x"] * 11)
-    assert run(twin, stranger, [ten]) == [[b"x"] * 10, 0]
-    assert run(twin, stranger, [eleven]) == ["Protocol error: unauthenticated multibulk length"]
-    assert run(twin, stranger, [b"*1048577\r\n"]) == ["Protocol error: unauthenticated multibulk length"]
+    assert run(twin, unauthenticated, [ten]) == [[b"x"] * 10, 0]
+    assert run(twin, unauthenticated, [eleven]) == ["Protocol error: unauthenticated multibulk length"]
+    assert run(twin, unauthenticated, [b"*1048577\r\n"]) == [
+        "Protocol error: unauthenticated multibulk length"
+    ]
     fits, too_long = command(b"AUTH", b"p" * 16384), command(b"AUTH", b"p" * 16385)
-    assert run(twin, stranger, [fits]) == [[b"AUTH", b"p" * 16384], 0]
-    assert run(twin, stranger, [too_long]) == ["Protocol error: unauthenticated bulk length"]
-    assert run(twin, stranger, [too_long[:30]]) == ["Protocol error: unauthenticated bulk length"]
-    assert run(twin, ROOMY, [eleven + too_long])[-1] == 0
+    assert run(twin, unauthenticated, [fits]) == [[b"AUTH", b"p" * 16384], 0]
+    assert run(twin, unauthenticated, [too_long]) == ["Protocol error: unauthenticated bulk length"]
+    assert run(twin, unauthenticated, [too_long[:30]]) == ["Protocol error: unauthenticated bulk length"]
+    assert run(twin, LARGE_LIMITS, [eleven + too_long])[-1] == 0
 
 
 @TWINS
-def test_whoever_may_only_read_has_no_plain_writes(twin: Any) -> None:
-    """Its writes come out as commands, for the owner to refuse; its reads are as everybody's."""
-    reader = ROOMY._replace(reads_only=True)
+def test_writes_of_a_read_only_client_skip_the_fast_path(twin: Any) -> None:
+    """Its writes come out as commands, which the connection then refuses. Its reads are unaffected."""
+    reader = LARGE_LIMITS._replace(reads_only=True)
     reads = b"GET k\r\nMGET a b\r\n"
-    assert run(twin, reader, [reads]) == run(twin, ROOMY, [reads])
+    assert run(twin, reader, [reads]) == run(twin, LARGE_LIMITS, [reads])
     for words in (b"SET k v", b"SETEX k 1 v", b"MSET k v", b"DEL k", b"INCR k", b"HSET h f v", b"ZREM z m"):
         assert run(twin, reader, [words + b"\n", command(*words.split())]) == [words.split()] * 2 + [0]
 
 
 @TWINS
-def test_authentication_counts_from_the_next_command(twin: Any) -> None:
-    """AUTH and what needs it may come in one piece: the command after it is held to the new limits."""
+def test_authentication_applies_from_the_next_command(twin: Any) -> None:
+    """AUTH and the next command may arrive in one piece, and that command gets the new limits."""
     parser = twin.Parser(MIB, MIB)
     parser.authenticated = False
     assert parser.authenticated is False
@@ -240,7 +242,7 @@ def test_authentication_counts_from_the_next_command(twin: Any) -> None:
 @TWINS
 def test_limits_are_inclusive(twin: Any) -> None:
     at_limit = command(b"ECHO", b"x" * 100)
-    limits = ROOMY._replace(bulk_bytes_max=100, request_bytes_max=len(at_limit), arguments_max=2)
+    limits = LARGE_LIMITS._replace(bulk_bytes_max=100, request_bytes_max=len(at_limit), arguments_max=2)
     assert run(twin, limits, [at_limit]) == [[b"ECHO", b"x" * 100], 0]
     assert run(twin, limits, [command(b"x" * 101)]) == ["Protocol error: invalid bulk length"]
     too_long = f"a command is longer than {len(at_limit)} bytes"
@@ -252,20 +254,20 @@ def test_limits_are_inclusive(twin: Any) -> None:
 
 
 @TWINS
-def test_a_command_beyond_a_limit_is_dropped_as_it_comes_and_the_next_one_runs(twin: Any) -> None:
-    """A client that deletes two million keys at once is told why not, and keeps its connection."""
-    limits = ROOMY._replace(request_bytes_max=300, arguments_max=5)
+def test_a_command_beyond_a_limit_is_discarded_as_it_arrives_and_the_next_one_runs(twin: Any) -> None:
+    """A client that deletes two million keys at once gets an error, and keeps its connection."""
+    limits = LARGE_LIMITS._replace(request_bytes_max=300, arguments_max=5)
     sent = command(b"DEL", *[b"k" * 20] * 9) + command(b"PING") + command(b"DEL", *[b"k" * 90] * 4)
     sent += command(b"MSET", b"a", b"x" * 500, b"b", b"") + command(b"GET", b"k")
-    said = [
+    expected = [
         "a command has 10 arguments; at most 5 are allowed",
         [b"PING"],
         *["a command is longer than 300 bytes"] * 2,
         (0, PREFIX + b"\0\1k", b"", -1),
         0,
     ]
-    assert run(twin, limits, [sent]) == said
-    assert run(twin, limits, [bytes([byte]) for byte in sent]) == said
+    assert run(twin, limits, [sent]) == expected
+    assert run(twin, limits, [bytes([byte]) for byte in sent]) == expected
     parser = twin.Parser(1 << 20, 300, 5)
     parser.feed(sent[:200])
     assert parser.pull(None, b"", 0) == twin.NEED_INPUT
@@ -279,10 +281,10 @@ def test_a_command_beyond_a_limit_is_dropped_as_it_comes_and_the_next_one_runs(t
 @TWINS
 def test_line_may_have_65536_bytes_before_its_end(twin: Any) -> None:
     line = b"ECHO " + b"x" * 65531
-    assert run(twin, ROOMY, [line + b"\n"]) == [[b"ECHO", b"x" * 65531], 0]
-    assert run(twin, ROOMY, [line, b"\n"]) == [[b"ECHO", b"x" * 65531], 0]
-    assert run(twin, ROOMY, [line]) == [65536]
-    assert run(twin, ROOMY, [line + b"\r\n"]) == ["Protocol error: too big inline request"]
+    assert run(twin, LARGE_LIMITS, [line + b"\n"]) == [[b"ECHO", b"x" * 65531], 0]
+    assert run(twin, LARGE_LIMITS, [line, b"\n"]) == [[b"ECHO", b"x" * 65531], 0]
+    assert run(twin, LARGE_LIMITS, [line]) == [65536]
+    assert run(twin, LARGE_LIMITS, [line + b"\r\n"]) == ["Protocol error: too big inline request"]
 
 
 @TWINS
@@ -308,13 +310,13 @@ def test_line_may_have_65536_bytes_before_its_end(twin: Any) -> None:
 )
 def test_lines_are_split_like_a_shell(twin: Any, line: bytes, words: list[bytes]) -> None:
     for end in (b"\n", b"\r\n"):
-        assert run(twin, ROOMY, [line + end]) == [words, 0]
+        assert run(twin, LARGE_LIMITS, [line + end]) == [words, 0]
 
 
 @given(st.binary(max_size=40).filter(lambda line: b"\n" not in line))
 def test_twins_split_any_line_alike(line: bytes) -> None:
     for text in (b'"' + line, b"'" + line + b"'", line):
-        assert run(native, ROOMY, [text + b"\n"]) == run(reference, ROOMY, [text + b"\n"])
+        assert run(native, LARGE_LIMITS, [text + b"\n"]) == run(reference, LARGE_LIMITS, [text + b"\n"])
 
 
 @TWINS
@@ -346,23 +348,23 @@ def test_twins_split_any_line_alike(line: bytes) -> None:
     ids=lambda words: repr(words)[:40],
 )
 def test_other_commands_come_out_as_arguments(twin: Any, words: tuple[bytes, ...]) -> None:
-    """Python gives them their meaning or the right error; the batch must not guess."""
-    assert run(twin, ROOMY._replace(bytes_max=MIB), [command(*words)]) == [list(words), 0]
+    """The Python handlers interpret them or give the right error. The fast path must not guess."""
+    assert run(twin, LARGE_LIMITS._replace(bytes_max=MIB), [command(*words)]) == [list(words), 0]
 
 
 @TWINS
-def test_plain_operations_reach_their_limits(twin: Any) -> None:
+def test_fast_path_accepts_the_longest_key_and_the_largest_ttl(twin: Any) -> None:
     longest = b"k" * 65535
-    said = run(
+    parsed = run(
         twin,
-        ROOMY._replace(bytes_max=MIB),
+        LARGE_LIMITS._replace(bytes_max=MIB),
         [
             command(b"gEt", longest)
             + command(b"SeT", b"k", b"", b"eX", b"281474976710")
             + command(b"set", b"k", b"v", b"Px", b"281474976710656")
         ],
     )
-    assert said == [
+    assert parsed == [
         (0, PREFIX + b"\xff\xff" + longest, b"", -1),
         (1, PREFIX + b"\0\1k", b"", 281474976710000),
         (1, PREFIX + b"\0\1k", b"v", 2**48),
@@ -372,35 +374,39 @@ def test_plain_operations_reach_their_limits(twin: Any) -> None:
 
 @TWINS
 def test_without_a_batch_everything_is_a_command(twin: Any) -> None:
-    """In MULTI a GET is queued, before AUTH it is refused: both are Python's."""
+    """Python handles both cases: a GET in MULTI is queued, and one before AUTH is refused."""
     sent = command(b"GET", b"k") + command(b"SET", b"k", b"v")
-    assert run(twin, ROOMY._replace(batched=False), [sent]) == [[b"GET", b"k"], [b"SET", b"k", b"v"], 0]
+    assert run(twin, LARGE_LIMITS._replace(batched=False), [sent]) == [
+        [b"GET", b"k"],
+        [b"SET", b"k", b"v"],
+        0,
+    ]
 
 
 @TWINS
 def test_full_batch_keeps_the_operation_for_the_next_pull(twin: Any) -> None:
-    """Full by count, by bytes or by room: nothing is taken, nothing is lost."""
+    """Whether the limit is its count, its bytes or the pull's quota, the input stays in the parser."""
     sent = command(b"SET", b"k", b"v" * 10)
     size = len(PREFIX) + 3 + 10
-    for operations_max, bytes_max, room in ((1, 100, 9), (9, 2 * size - 1, 9), (9, 100, 1)):
+    for operations_max, bytes_max, quota in ((1, 100, 9), (9, 2 * size - 1, 9), (9, 100, 1)):
         for pieces in ([sent + sent], [sent + sent[:20], sent[20:]]):
             parser, batch = twin.Parser(MIB, MIB), batch_class(twin)(operations_max, bytes_max)
             for piece in pieces:
                 parser.feed(piece)
-                result = parser.pull(batch, PREFIX, room - batch.count)
+                result = parser.pull(batch, PREFIX, quota - batch.count)
             assert result == twin.BATCH_FULL
             assert (batch.count, batch.used) == (1, size)
-            assert parser.pull(batch, PREFIX, room - 1) == twin.BATCH_FULL
+            assert parser.pull(batch, PREFIX, quota - 1) == twin.BATCH_FULL
             assert parser.buffered() == len(sent)
             batch = batch_class(twin)(operations_max, bytes_max)
             assert parser.pull(batch, PREFIX, 0) == twin.BATCH_FULL
-            assert parser.pull(batch, PREFIX, room) == twin.NEED_INPUT
+            assert parser.pull(batch, PREFIX, quota) == twin.NEED_INPUT
             assert operations(batch) == [(1, PREFIX + b"\0\1k", b"v" * 10, -1)]
 
 
 @TWINS
 def test_nothing_is_pulled_into_a_linked_batch(twin: Any) -> None:
-    """Its order is known, and its results have their places."""
+    """Its order is fixed, and its result columns are allocated."""
     parser, batch = twin.Parser(MIB, MIB), batch_class(twin)()
     parser.feed(command(b"GET", b"k"))
     batch.link()
@@ -410,8 +416,8 @@ def test_nothing_is_pulled_into_a_linked_batch(twin: Any) -> None:
 
 
 @TWINS
-def test_used_up_room_does_not_hide_what_needs_none(twin: Any) -> None:
-    """A run that ends with the room ends with the input, without another round."""
+def test_an_exhausted_quota_still_reports_end_of_input_and_slow_path_commands(twin: Any) -> None:
+    """If the quota and the input end together, the run needs no further round."""
     parser, batch = twin.Parser(MIB, MIB), batch_class(twin)(4, 100)
     parser.feed(command(b"GET", b"k"))
     assert parser.pull(batch, PREFIX, 1) == twin.NEED_INPUT
@@ -422,13 +428,13 @@ def test_used_up_room_does_not_hide_what_needs_none(twin: Any) -> None:
 @TWINS
 def test_value_that_fits_no_batch_is_a_command(twin: Any) -> None:
     name_bytes = len(PREFIX) + 3
-    limits = ROOMY._replace(bytes_max=name_bytes + 10)
+    limits = LARGE_LIMITS._replace(bytes_max=name_bytes + 10)
     for pieces in (1, 2):
-        for size, plain in ((10, True), (11, False)):
+        for size, fits in ((10, True), (11, False)):
             sent = command(b"GET", b"k") + command(b"SET", b"k", b"v" * size)
-            said = run(twin, limits, [sent] if pieces == 1 else [sent[:-5], sent[-5:]])
-            expected = (1, PREFIX + b"\0\1k", b"v" * size, -1) if plain else [b"SET", b"k", b"v" * size]
-            assert said == [(0, PREFIX + b"\0\1k", b"", -1), expected, 0]
+            parsed = run(twin, limits, [sent] if pieces == 1 else [sent[:-5], sent[-5:]])
+            expected = (1, PREFIX + b"\0\1k", b"v" * size, -1) if fits else [b"SET", b"k", b"v" * size]
+            assert parsed == [(0, PREFIX + b"\0\1k", b"", -1), expected, 0]
 
 
 @TWINS
@@ -446,7 +452,7 @@ def test_prefix_is_checked(twin: Any) -> None:
 
 
 @TWINS
-def test_arguments_belong_to_their_command(twin: Any) -> None:
+def test_each_command_gets_its_own_argument_list(twin: Any) -> None:
     """The server may keep a list (MULTI queues it): no later pull touches it, nor keeps it alive."""
     parser = twin.Parser(MIB, MIB)
     parser.feed(command(b"PING", b"1") + command(b"PING", b"2") + command(b"PING", *[b"3"] * 9))
@@ -477,7 +483,7 @@ def test_buffered_counts_what_is_not_pulled(twin: Any) -> None:
 
 @TWINS
 def test_input_fed_while_pulling_keeps_its_order(twin: Any) -> None:
-    """Unread input moves within the parser when more comes: nothing may be lost or doubled."""
+    """Unread input is moved within the parser when more arrives. Nothing may be lost or duplicated."""
     rng = random.Random(5)
     parser = twin.Parser(MIB, MIB)
     sent = pulled = 0
@@ -504,7 +510,7 @@ def test_long_values_are_collected_whole(twin: Any, size: int, tail: int) -> Non
     for cuts in ([end + tail], [end - size // 2, end + tail], [end - size, end - 1, end + tail]):
         edges = [0, *cuts, len(sent)]
         pieces = [sent[start:stop] for start, stop in pairwise(edges)]
-        assert run(twin, ROOMY, pieces) == [[b"ECHO", value, b"after"], 0]
+        assert run(twin, LARGE_LIMITS, pieces) == [[b"ECHO", value, b"after"], 0]
 
 
 @TWINS

@@ -1,4 +1,4 @@
-"""Plain commands: what each does in a batch, and the reply that is made of what the batch finds."""
+"""Fast-path commands: the operations that each adds to a batch, and the reply built from their results."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ OK, NOTHING, AGAIN = columns.OK, columns.NOTHING, columns.AGAIN
 NOW_MS = 1_000_000
 
 
-def parsed(twin: Any, *commands: list[bytes], room: int = 1000) -> Any:
-    """A linked batch of these, all of which are plain."""
+def parsed(twin: Any, *commands: list[bytes], quota: int = 1000) -> Any:
+    """A linked batch of these commands, which must all take the fast path."""
     parser, batch = twin.Parser(1 << 20, 1 << 20), batch_class(twin)()
     parser.feed(b"".join(command(*words) for words in commands))
-    assert parser.pull(batch, PREFIX, room) == twin.NEED_INPUT
+    assert parser.pull(batch, PREFIX, quota) == twin.NEED_INPUT
     batch.digests[: 16 * batch.count] = b"".join(batch.name(i)[-16:].rjust(16) for i in range(batch.count))
     batch.link()
     return batch
@@ -99,7 +99,7 @@ def test_each_key_is_an_operation(twin: Any, words: str, operations: list[Any]) 
     ],
 )
 def test_others_come_out_as_arguments(twin: Any, words: str) -> None:
-    """Their handlers know what is wrong with them, or look before they write."""
+    """Their handlers report the right error, or read before they write."""
     parser, batch = twin.Parser(1 << 20, 1 << 20), batch_class(twin)()
     parser.feed(command(*words.encode().split()))
     assert parser.pull(batch, PREFIX, 10) == twin.COMMAND
@@ -107,8 +107,8 @@ def test_others_come_out_as_arguments(twin: Any, words: str) -> None:
 
 
 @TWINS
-def test_a_command_is_not_divided(twin: Any) -> None:
-    """It finds room in this batch or in the next one, or is none for a batch."""
+def test_a_command_is_never_split_across_batches(twin: Any) -> None:
+    """It fits into this batch or the next one, or else it takes the slow path."""
     keys = [b"%d" % number for number in range(40)]
     parser = twin.Parser(1 << 20, 1 << 20)
     parser.feed(command(b"MGET", *keys) * 2 + command(b"DEL", *keys))
@@ -118,7 +118,7 @@ def test_a_command_is_not_divided(twin: Any) -> None:
     assert parser.pull(batch, PREFIX, 100) == twin.BATCH_FULL
     assert batch.count == 40
     batch = batch_class(twin)(60, 10_000)
-    # Two operations a key are more than any such batch takes.
+    # With two operations per key, the DEL exceeds the capacity of any such batch.
     assert parser.pull(batch, PREFIX, 100) == twin.COMMAND
     assert (batch.count, parser.arguments) == (40, [b"DEL", *keys])
 
@@ -130,7 +130,7 @@ def test_a_command_is_not_divided(twin: Any) -> None:
         ("MSET a 1 b 2", [OK, OK], b"+OK\r\n"),
         ("MGET a b c", [b"1", NOTHING, b""], b"*3\r\n$1\r\n1\r\n$-1\r\n$0\r\n\r\n"),
         ("DEL a b", [looked(-1, 1), OK, NOTHING, NOTHING], b":1\r\n"),
-        # Elsewhere it was deleted before, or written after.
+        # Another replica had an earlier delete, or a later write.
         ("DEL a", [NOTHING, OK], b":1\r\n"),
         ("DEL a", [looked(-1, 1), NOTHING], b":1\r\n"),
         ("EXISTS a a b", [looked(-1, 1), looked(-1, 1), NOTHING], b":2\r\n"),
@@ -155,15 +155,15 @@ def test_a_command_is_not_divided(twin: Any) -> None:
         ("SUBSTR a 0 -1", [NOTHING], b"$0\r\n\r\n"),
     ],
 )
-def test_a_reply_is_made_of_what_was_found(
+def test_a_reply_is_built_from_the_results_of_the_operations(
     twin: Any, words: str, answers: list[int | bytes], reply: bytes
 ) -> None:
     batch = parsed(twin, words.encode().split(), [b"GET", b"z"])
-    give(batch, [*answers, b"last"])
+    set_answers(batch, [*answers, b"last"])
     assert twin.encode_run(batch, 0, batch.count, False, NOW_MS) == reply + b"$4\r\nlast\r\n"
 
 
-def give(batch: Any, answers: list[int | bytes]) -> None:
+def set_answers(batch: Any, answers: list[int | bytes]) -> None:
     for i, answer in enumerate(answers):
         if isinstance(answer, bytes):
             batch.answer(i, OK, answer)
@@ -173,9 +173,9 @@ def give(batch: Any, answers: list[int | bytes]) -> None:
 
 @TWINS
 def test_a_part_of_a_command_has_a_reply_of_its_own(twin: Any) -> None:
-    """So those keys that the batch could not do can run again, and the replies be joined."""
+    """So the keys that the batch could not complete can be retried, and the replies joined."""
     batch = parsed(twin, [b"MGET", b"a", b"b"], [b"DEL", b"a", b"b"], [b"MSET", b"a", b"1", b"b", b"2"])
-    give(batch, [b"1", b"2", looked(-1, 1), OK, looked(-1, 1), OK, OK, OK])
+    set_answers(batch, [b"1", b"2", looked(-1, 1), OK, looked(-1, 1), OK, OK, OK])
     assert twin.encode_run(batch, 1, 2, False) == b"*1\r\n$1\r\n2\r\n"
     assert twin.encode_run(batch, 4, 6, False) == b":1\r\n"
     assert twin.commands_of(batch, 0, 8) == [
@@ -192,21 +192,21 @@ def test_a_part_of_a_command_has_a_reply_of_its_own(twin: Any) -> None:
 
 
 @TWINS
-def test_updates_have_their_replies_and_can_run_again_by_themselves(twin: Any) -> None:
+def test_updates_have_their_replies_and_can_be_rebuilt_for_the_slow_path(twin: Any) -> None:
     commands = ("SETNX k v", "SET k v NX", "SET k v NX PX 5", "APPEND k v", "ZINCRBY k 1.50 m")
     sent = [words.encode().split() for words in commands]
     batch = parsed(twin, *sent)
     assert [words for _, _, words in twin.commands_of(batch, 0, batch.count)] == sent
-    give(batch, [OK, OK, NOTHING, b"12", OK, NOTHING, b"2.5"])
+    set_answers(batch, [OK, OK, NOTHING, b"12", OK, NOTHING, b"2.5"])
     assert twin.encode_run(batch, 0, 7, False) == b":1\r\n+OK\r\n$-1\r\n:12\r\n$3\r\n2.5\r\n"
-    give(batch, [NOTHING])
+    set_answers(batch, [NOTHING])
     assert twin.encode_run(batch, 0, 7, True) == b":0\r\n+OK\r\n_\r\n:12\r\n,2.5\r\n"
 
 
 @TWINS
 def test_commands_are_counted_by_name(twin: Any) -> None:
     batch = parsed(twin, [b"MGET", b"a", b"b"], [b"get", b"a"], [b"GET", b"a"])
-    give(batch, [NOTHING, b"1", NOTHING, NOTHING])
+    set_answers(batch, [NOTHING, b"1", NOTHING, NOTHING])
     lane, runs = twin.ClientBuffer(100, 100), twin.Runs()
     lane.attach("owner", twin.ReadyQueue(int, int))
     runs.add(lane, 4)
@@ -219,18 +219,18 @@ def test_commands_are_counted_by_name(twin: Any) -> None:
 words = st.lists(
     st.sampled_from([b"a", b"b", b"", b"1", b"-1", b"2.5", b"x" * 50, b"EX", b"px", b"nx"]), max_size=6
 )
-plain_commands = st.builds(
+fast_path_commands = st.builds(
     lambda name, rest: [name.encode(), *rest], st.sampled_from([*native.FAST_PATH, "other"]), words
 )
 
 
-@given(st.lists(plain_commands, max_size=6), st.integers(0, 8), st.booleans(), st.data())
-def test_twins_understand_and_answer_alike(
-    commands: list[list[bytes]], room: int, resp3: bool, data: st.DataObject
+@given(st.lists(fast_path_commands, max_size=6), st.integers(0, 8), st.booleans(), st.data())
+def test_twins_parse_and_answer_alike(
+    commands: list[list[bytes]], quota: int, resp3: bool, data: st.DataObject
 ) -> None:
-    """Whatever is sent and found."""
+    """They agree for any commands and any results."""
     seen = []
-    found = data.draw(
+    results = data.draw(
         st.lists(
             st.sampled_from([OK, NOTHING, AGAIN, b"", b"abcd", looked(5, 4), looked(-1, 4)]), max_size=12
         )
@@ -238,21 +238,21 @@ def test_twins_understand_and_answer_alike(
     )
     for twin in (native, reference):
         parser, batch = twin.Parser(1000, 10_000), batch_class(twin)(10, 300)
-        parser.feed(b"".join(command(*one) for one in commands))
-        told: list[Any] = [parser.pull(batch, PREFIX, room), parser.arguments, parser.buffered()]
+        parser.feed(b"".join(command(*arguments) for arguments in commands))
+        observed: list[Any] = [parser.pull(batch, PREFIX, quota), parser.arguments, parser.buffered()]
         batch.digests[: 16 * batch.count] = b"".join(
             batch.name(i)[-16:].rjust(16) for i in range(batch.count)
         )
         batch.link()
-        told.append([(batch.kinds[i], batch.name(i), batch.payload(i)) for i in range(batch.count)])
-        told.append((batch.used, batch.writes, batch.longest))
-        give(batch, found[: batch.count])
-        told.append(outcome(lambda: twin.encode_run(batch, 0, batch.count, resp3, 1)))  # noqa: B023
-        # A stretch begins with a command.
+        observed.append([(batch.kinds[i], batch.name(i), batch.payload(i)) for i in range(batch.count)])
+        observed.append((batch.used, batch.writes, batch.longest))
+        set_answers(batch, results[: batch.count])
+        observed.append(outcome(lambda: twin.encode_run(batch, 0, batch.count, resp3, 1)))  # noqa: B023
+        # A range must begin at the start of a command.
         first = twin.commands_of(batch, 0, batch.count)[0][1] if batch.count else 0
-        told.append(outcome(lambda: twin.encode_run(batch, first, batch.count, resp3, 1)))  # noqa: B023
-        told.append(twin.commands_of(batch, first, batch.count))
-        seen.append(told)
+        observed.append(outcome(lambda: twin.encode_run(batch, first, batch.count, resp3, 1)))  # noqa: B023
+        observed.append(twin.commands_of(batch, first, batch.count))
+        seen.append(observed)
     assert seen[0] == seen[1]
 
 
@@ -272,11 +272,11 @@ def test_twins_understand_and_answer_alike(
         *("SETNX k v", "SET k v NX", "APPEND k v", "ZINCRBY k 1 a"),
     ],
 )
-def test_a_command_cut_anywhere_is_read_within_its_part(words: str) -> None:
+def test_encoding_any_part_of_a_command_stays_within_that_part(words: str) -> None:
     seen = []
     for twin in (native, reference):
         batch = parsed(twin, words.encode().split())
-        give(batch, [looked(-1, 4) if kind == LOOK else b"12" for kind in batch.kinds[: batch.count]])
+        set_answers(batch, [looked(-1, 4) if kind == LOOK else b"12" for kind in batch.kinds[: batch.count]])
         parts = [(first, stop) for stop in range(batch.count + 1) for first in range(stop)]
         seen.append([outcome(lambda: twin.encode_run(batch, *part, False, 1)) for part in parts])  # noqa: B023
     assert seen[0] == seen[1]

@@ -1,4 +1,4 @@
-"""The RESP parser under input made to break it: generated damage, memory, and Redis beside it."""
+"""The RESP parser under fuzzed input: agreement of the twins, memory use, and comparison with Redis."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def check_input(seed: int, with_reference: bool) -> None:
     for number, (limits, pieces) in enumerate(inputs(seed, 100)):
         rng = random.Random(number)
         where = f"seed {seed}, input {number}: {limits}"
-        said = run(native, limits, pieces, lambda rng=rng: rng.choice(ROOMS))
-        assert said == run(native, limits, [b"".join(pieces)]), where
+        parsed = run(native, limits, pieces, lambda rng=rng: rng.choice(ROOMS))
+        assert parsed == run(native, limits, [b"".join(pieces)]), where
         if with_reference:
-            assert said == run(reference, limits, pieces), where
+            assert parsed == run(reference, limits, pieces), where
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_twins_understand_hostile_input_alike(seed: int) -> None:
+def test_twins_parse_hostile_input_alike(seed: int) -> None:
     """Valid conversations, damaged and cut: the same operations, commands and error texts from both twins."""
     check_input(seed, with_reference=True)
 
@@ -36,9 +36,9 @@ def test_twins_understand_hostile_input_alike(seed: int) -> None:
 @pytest.mark.torture
 @pytest.mark.timeout(3600)
 def test_a_million_hostile_inputs() -> None:
-    """No crash, no endless loop, no difference by how it was cut, and no memory lost.
+    """No crash, no endless loop, no dependence on how the input is cut, and no memory leak.
 
-    The plain twin is slow: it checks one input in twenty.
+    The Python twin is slow, so it checks one input in twenty.
     """
     tracemalloc.start()
     check_input(999, with_reference=False)
@@ -53,7 +53,8 @@ def test_a_million_hostile_inputs() -> None:
 
 
 def test_memory_follows_what_was_sent_not_what_was_announced() -> None:
-    """To announce a million elements or 512 MB costs an attacker a few bytes, so it must cost us no more."""
+    """Announcing a million elements or 512 MB costs an attacker a few bytes, so it must cost the node
+    little."""
     for start in (b"*1048576\r\n$2\r\nab\r\n", b"*2\r\n$4\r\nECHO\r\n$536870912\r\nabc"):
         tracemalloc.start()
         parser = native.Parser(512 * MIB, 1024 * MIB)
@@ -64,7 +65,7 @@ def test_memory_follows_what_was_sent_not_what_was_announced() -> None:
 
 
 def test_memory_grows_with_a_long_value_and_shrinks_back() -> None:
-    """Collecting takes at most about twice what came, and afterwards nothing of it is held."""
+    """Buffering takes at most about twice the received bytes, and all of it is released afterwards."""
     size = 8 * MIB
     sent = command(b"ECHO", bytes(size))
     parser = native.Parser(size, 2 * size)
@@ -85,7 +86,7 @@ def test_memory_grows_with_a_long_value_and_shrinks_back() -> None:
 
 
 def test_memory_of_unread_input_shrinks_back() -> None:
-    """A megabyte of pipelined commands that waited to be pulled must not stay with an idle connection."""
+    """An idle connection must not keep the buffer of an earlier megabyte of pipelined commands."""
     sent = command(b"PING", b"x" * 100) * 8000
     parser = native.Parser(MIB, MIB)
     tracemalloc.start()
@@ -104,7 +105,7 @@ def test_memory_of_unread_input_shrinks_back() -> None:
 
 
 def replies_of(port: int, data: bytes) -> bytes:
-    """All that Redis answers to ``data`` until it closes, which it does at its end or at an error in it."""
+    """All replies of Redis to ``data``. Redis closes at the end of the data, or at a protocol error."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.sendall(data)
         connection.shutdown(socket.SHUT_WR)
@@ -117,26 +118,27 @@ def replies_of(port: int, data: bytes) -> bytes:
 @pytest.mark.deep
 @pytest.mark.parametrize("authenticated", [True, False], ids=["known", "stranger"])
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
-def test_redis_understands_hostile_input_alike(authenticated: bool, tmp_path: Path) -> None:
-    """Redis must answer the damaged input as it answers the commands we read in it, then our error."""
+def test_redis_parses_hostile_input_alike(authenticated: bool, tmp_path: Path) -> None:
+    """Redis must answer the damaged input as it answers the commands parsed from it, plus the same error."""
     flags = () if authenticated else ("--requirepass", "secret")
     limits = Limits(512 * MIB, 1024 * MIB, 2**31 - 1, authenticated=authenticated, batched=False)
     errors = set()
     compared = 0
     with running_redis(str(tmp_path), REDIS_SERVER, *flags) as port:
         for number, (_, pieces) in enumerate(inputs(20, 400)):
-            # Redis waits for ever at a NUL in a line; what it says of a line of 64 KiB depends on its reads.
+            # Redis waits forever at a NUL in a line, and its reply to a line of 64 KiB depends on its read
+            # sizes.
             data = command(b"FLUSHALL") + b"".join(pieces).replace(b"\0", b"\1")
             if len(data) > 16000:
                 continue
             *commands, end = run(native, limits, [data])
             expected = replies_of(port, b"".join(command(*words) for words in commands))
-            given = replies_of(port, data)
+            actual = replies_of(port, data)
             compared += 1
             if isinstance(end, str):
                 errors.add(end)
                 expected += f"-ERR {end}\r\n".encode("latin-1") if end else b""
             # After POST and Host: Redis closes so fast that earlier replies may be lost with them.
-            assert given == expected or (end == "" and expected.startswith(given)), number
+            assert actual == expected or (end == "" and expected.startswith(actual)), number
     assert compared > 300
     assert len(errors) > 5, errors

@@ -1,4 +1,4 @@
-"""Replies to a run of operations: the RESP kernel and its plain twin."""
+"""Encoding the replies to a run of operations, in the RESP kernel and its Python twin."""
 
 from __future__ import annotations
 
@@ -65,11 +65,11 @@ def test_a_run_lies_within_a_linked_batch(twin: Any) -> None:
 def test_twins_encode_alike(
     items: list[tuple[int, int, int, int]], values: bytes, first: int, resp3: bool
 ) -> None:
-    told = [
+    outcomes = [
         outcome(lambda: twin.encode_run(answered(twin, items, values), first, len(items), resp3))  # noqa: B023
         for twin in (native, reference)
     ]
-    assert told[0] == told[1]
+    assert outcomes[0] == outcomes[1]
 
 
 @TWINS

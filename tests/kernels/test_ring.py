@@ -1,4 +1,4 @@
-"""The ring kernel and its plain twin: the same cases on both, and both compared on generated rings."""
+"""The ring kernel and its Python twin, on the same fixed cases and on generated rings."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def ring_of(
     return twin.Ring(longs(*tokens), words(*owners), words(*hosts), words(*zones), **more)
 
 
-def plain(twin: ModuleType, tokens: list[int], owners: list[int], **more: int) -> Any:
+def unlabelled_ring(twin: ModuleType, tokens: list[int], owners: list[int], **more: int) -> Any:
     """A ring without labels: each node on a host of its own, all in one zone."""
     nodes = max(owners) + 1
     return ring_of(twin, tokens, owners, list(range(nodes)), [0] * nodes, **more)
@@ -49,34 +49,34 @@ def plain(twin: ModuleType, tokens: list[int], owners: list[int], **more: int) -
 )
 def test_position_is_the_first_token_not_below_and_wraps(twin: ModuleType, token: int, position: int) -> None:
     """A node owns (predecessor, self]: its own token is still its own."""
-    ring = plain(twin, [10, 20, 30], [2, 0, 1])
+    ring = unlabelled_ring(twin, [10, 20, 30], [2, 0, 1])
     assert ring.position(token) == position
     assert ring.owner(token) == [2, 0, 1][position]
 
 
-def test_near_tokens_at_the_top_are_told_apart(twin: ModuleType) -> None:
+def test_adjacent_tokens_at_the_top_of_the_range_are_distinguished(twin: ModuleType) -> None:
     """As float64 these three tokens are one number."""
-    ring = plain(twin, [LAST - 2, LAST - 1, LAST], [0, 1, 2])
+    ring = unlabelled_ring(twin, [LAST - 2, LAST - 1, LAST], [0, 1, 2])
     assert [ring.owner(LAST - 3 + step) for step in range(4)] == [0, 0, 1, 2]
 
 
 def test_crowded_tokens_are_found(twin: ModuleType) -> None:
     """All in one bucket of the index, where a linear walk would be slow."""
     tokens = [2**40 + 3 * i for i in range(300)]
-    ring = plain(twin, tokens, [i % 7 for i in range(300)])
+    ring = unlabelled_ring(twin, tokens, [i % 7 for i in range(300)])
     for i in range(1, 300):
         assert ring.position(tokens[i] - 2) == ring.position(tokens[i]) == i
 
 
 def test_list_skips_nodes_already_listed(twin: ModuleType) -> None:
     """Dynamo 4.3: the list holds distinct physical nodes only."""
-    ring = plain(twin, [10, 20, 30, 40, 50], [0, 0, 1, 0, 2])
+    ring = unlabelled_ring(twin, [10, 20, 30, 40, 50], [0, 0, 1, 0, 2])
     assert ring.preference(5, 3) == (0, 1, 2)
     assert ring.preference(25, 2) == (1, 0)
 
 
 def test_list_is_short_when_nodes_are_few(twin: ModuleType) -> None:
-    ring = plain(twin, [10, 20], [1, 0])
+    ring = unlabelled_ring(twin, [10, 20], [1, 0])
     assert ring.preference(15, 5) == (0, 1)
     out = words(*[7] * 5)
     ring.preference_many(1, longs(15), 5, out)
@@ -84,7 +84,7 @@ def test_list_is_short_when_nodes_are_few(twin: ModuleType) -> None:
 
 
 def test_node_without_token_is_in_no_list(twin: ModuleType) -> None:
-    """A node that drains keeps its number but gets no data."""
+    """A draining node keeps its number but gets no data."""
     ring = ring_of(twin, [10, 20], [2, 0], [0, 1, 2], [0, 0, 0])
     assert ring.preference(0, 3) == (2, 0)
 
@@ -108,9 +108,9 @@ def test_list_spreads_over_hosts_and_then_zones(twin: ModuleType, case: str) -> 
     assert ring.preference(0, len(hosts)) == expected
 
 
-def test_nodes_that_are_down_are_passed_over_in_the_agreed_order(twin: ModuleType) -> None:
-    """Dynamo 4.5: the first N healthy nodes; who is up changes nobody else's place."""
-    ring = plain(twin, list(range(12)), list(range(12)))
+def test_nodes_that_are_down_are_skipped_without_changing_the_order(twin: ModuleType) -> None:
+    """Dynamo 4.5: the first N healthy nodes. A down node does not reorder the others."""
+    ring = unlabelled_ring(twin, list(range(12)), list(range(12)))
     up = bytearray([1] * 12)
     up[0] = up[2] = 0
     assert ring.preference(0, 3, up) == (1, 3, 4)
@@ -122,10 +122,10 @@ def test_nodes_that_are_down_are_passed_over_in_the_agreed_order(twin: ModuleTyp
 def test_partition_is_looked_up_at_its_end(twin: ModuleType) -> None:
     """Dynamo 6.2, strategy 2: walk clockwise from the end of the partition."""
     half = 2**63
-    ring = plain(twin, [5, half - 1, half + 5], [0, 1, 2], partition_bits=1)
+    ring = unlabelled_ring(twin, [5, half - 1, half + 5], [0, 1, 2], partition_bits=1)
     assert [ring.owner(token) for token in (0, 5, half - 1)] == [1, 1, 1]
     assert [ring.owner(token) for token in (half, half + 5, LAST)] == [0, 0, 0]
-    whole = plain(twin, [5, half - 1, half + 5], [0, 1, 2], partition_bits=0)
+    whole = unlabelled_ring(twin, [5, half - 1, half + 5], [0, 1, 2], partition_bits=0)
     assert {whole.owner(token) for token in (0, half, LAST)} == {0}
 
 
@@ -144,40 +144,42 @@ def test_twins_agree(
     up = None if down is None else bytes(node not in down for node in range(nodes))
     answers = []
     for module in (native, reference):
-        one = ring_of(module, *ring, partition_bits=bits)
+        kernel = ring_of(module, *ring, partition_bits=bits)
         owners = words(*[0] * len(tokens))
         lists = words(*[0] * (n * len(tokens)))
-        one.owner_many(len(tokens), longs(*tokens), owners)
-        one.preference_many(len(tokens), longs(*tokens), n, lists, up)
-        singly = [(one.position(token), one.owner(token), one.preference(token, n, up)) for token in tokens]
+        kernel.owner_many(len(tokens), longs(*tokens), owners)
+        kernel.preference_many(len(tokens), longs(*tokens), n, lists, up)
+        singly = [
+            (kernel.position(token), kernel.owner(token), kernel.preference(token, n, up)) for token in tokens
+        ]
         answers.append((list(owners), list(lists), singly))
     assert answers[0] == answers[1]
 
 
 @given(seed=st.integers(0, 2**32), zones=st.integers(1, 4), hosts=st.integers(3, 30))
 @settings(max_examples=15)
-def test_twins_agree_on_rings_wider_than_a_kept_row(seed: int, zones: int, hosts: int) -> None:
-    """Lists beyond the eight nodes kept for each position are walked anew, from another place in the code."""
+def test_twins_agree_on_lists_longer_than_the_precomputed_rows(seed: int, zones: int, hosts: int) -> None:
+    """Eight nodes are precomputed per position. Longer lists are walked anew, by a different code path."""
     tokens = sorted({(seed * 2654435761 + i * 0x9E3779B97F4A7C15) % 2**64 for i in range(120)})
     owners = [(token >> 7) % 30 for token in tokens]
     labels = ([node % hosts for node in range(30)], [node % zones for node in range(30)])
-    fast = ring_of(native, tokens, owners, *labels)
-    slow = ring_of(reference, tokens, owners, *labels)
+    native_ring = ring_of(native, tokens, owners, *labels)
+    reference_ring = ring_of(reference, tokens, owners, *labels)
     up = bytes((node * 7 + seed) % 3 != 0 for node in range(30))
     for token in tokens[:10]:
         for n in (1, 8, 9, 30, 40):
-            assert fast.preference(token, n) == slow.preference(token, n)
-            assert fast.preference(token, n, up) == slow.preference(token, n, up)
+            assert native_ring.preference(token, n) == reference_ring.preference(token, n)
+            assert native_ring.preference(token, n, up) == reference_ring.preference(token, n, up)
 
 
 @given(ring=strategies.rings(), token=strategies.tokens)
-def test_list_is_the_beginning_of_any_longer_one(ring: tuple[list[int], ...], token: int) -> None:
+def test_list_is_a_prefix_of_any_longer_one(ring: tuple[list[int], ...], token: int) -> None:
     """Primaries of N = 2 are among those of N = 3, so N may be raised without moving data."""
-    one = ring_of(native, *ring)
-    full = one.preference(token, 2**20)
+    kernel = ring_of(native, *ring)
+    full = kernel.preference(token, 2**20)
     assert sorted(full) == sorted(set(ring[1]))
     for n in range(1, len(full) + 1):
-        assert one.preference(token, n) == full[:n]
+        assert kernel.preference(token, n) == full[:n]
 
 
 GOOD = (longs(1, 2), words(0, 1), words(0, 1), words(0, 0))
@@ -233,9 +235,9 @@ def test_malformed_call_is_refused(twin: ModuleType, case: str) -> None:
         getattr(twin.Ring(*GOOD), method)(*arguments)
 
 
-def test_unaligned_arrays_are_taken(twin: ModuleType) -> None:
+def test_unaligned_arrays_are_accepted(twin: ModuleType) -> None:
     """Slices of a frame start anywhere."""
-    ring = plain(twin, [10, 20, 30], [2, 0, 1])
+    ring = unlabelled_ring(twin, [10, 20, 30], [2, 0, 1])
     tokens = memoryview(b"x" + longs(15, 25).tobytes())[1:]
     out = bytearray(1 + 16)
     ring.preference_many(2, tokens, 2, memoryview(out)[1:])

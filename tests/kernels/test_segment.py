@@ -21,7 +21,7 @@ DIGEST = bytes(range(100, 116))
 
 
 def outcome(call: Any, *arguments: Any) -> Any:
-    """What a call gives, or the class of what it raises: twins must agree on both."""
+    """The result of a call, or the class of its exception. The twins must agree on both."""
     try:
         return call(*arguments)
     except Exception as error:  # noqa: BLE001
@@ -40,13 +40,13 @@ def outcome(call: Any, *arguments: Any) -> Any:
     ],
 )
 def test_crc_is_castagnolis(twin: ModuleType, data: bytes, crc: int) -> None:
-    """The check value of the catalogue, and the samples of RFC 3720."""
+    """The check value from the CRC catalogue, and the samples of RFC 3720."""
     assert twin.crc32c(data) == crc
 
 
 @given(st.binary(max_size=100), st.integers(0, 2**32 - 1), st.integers(0, 9))
 def test_every_path_gives_the_same_crc(data: bytes, seed: int, shift: int) -> None:
-    """At every alignment and length, and on processors without the instruction."""
+    """This holds at every alignment and length, and on CPUs without the CRC instruction."""
     try:
         for path in native.PATHS:
             native.use_path(path)
@@ -56,7 +56,7 @@ def test_every_path_gives_the_same_crc(data: bytes, seed: int, shift: int) -> No
 
 
 @TWINS
-def test_path_that_is_not_there_raises(twin: ModuleType) -> None:
+def test_unknown_crc_implementation_raises(twin: ModuleType) -> None:
     with pytest.raises(ValueError, match="CRC implementation"):
         twin.use_path("slide rule")
 
@@ -69,7 +69,8 @@ def test_crc_continues_from_a_seed(left: bytes, right: bytes, seed: int) -> None
 
 @TWINS
 def test_bytes_of_a_record_never_change(twin: ModuleType) -> None:
-    """They lie on disks: salt 00..0f, offset 128, number 7, space 9, flags 2."""
+    """This is the format on disk, here with salt 00..0f, offset 128, sequence number 7, space 9 and flags
+    2."""
     record = twin.Codec(SALT).encode(128, 7, DIGEST, b"name", b"value", 9, 2)
     assert record.hex() == (
         "0c0d0e0fba5f59070abba4e3050000000700000000000000"
@@ -88,8 +89,8 @@ records = st.tuples(
 )
 
 
-def laid(codec: Any, rows: list[tuple[int, bytes, bytes, bytes, int, int]], base: int) -> bytes:
-    """Records one after another from ``base`` on."""
+def encode_records(codec: Any, rows: list[tuple[int, bytes, bytes, bytes, int, int]], base: int) -> bytes:
+    """Encode consecutive records, starting at offset ``base``."""
     out = b""
     for row in rows:
         out += codec.encode(base + len(out), *row)
@@ -97,22 +98,22 @@ def laid(codec: Any, rows: list[tuple[int, bytes, bytes, bytes, int, int]], base
 
 
 @given(st.lists(records, max_size=6), st.integers(0, 5000))
-def test_scan_gives_back_what_was_encoded(
+def test_scan_returns_what_was_encoded(
     rows: list[tuple[int, bytes, bytes, bytes, int, int]], base: int
 ) -> None:
-    data = laid(native.Codec(SALT), rows, base)
-    assert data == laid(reference.Codec(SALT), rows, base)
+    data = encode_records(native.Codec(SALT), rows, base)
+    assert data == encode_records(reference.Codec(SALT), rows, base)
     scan = native.Codec(SALT).scan(data, base, base + len(data))
     assert scan == reference.Codec(SALT).scan(data, base, base + len(data))
     assert (scan.stop, scan.reason) == (base + len(data), native.END)
     kept = [row for row in rows if not row[5] & (native.FLAG_MARK | native.FLAG_FOOTER)]
     assert len(scan.entries) == native.INDEX_ENTRY_BYTES * len(kept)
-    at = base
+    offset = base
     for row in rows:
-        decoded = native.Codec(SALT).decode(data, base, at)
-        assert decoded == reference.Codec(SALT).decode(data, base, at)
+        decoded = native.Codec(SALT).decode(data, base, offset)
+        assert decoded == reference.Codec(SALT).decode(data, base, offset)
         assert (decoded.seq, decoded.digest, decoded.name, decoded.value) == row[:4]
-        at += native.RECORD_HEADER_BYTES + len(row[2]) + len(row[3])
+        offset += native.RECORD_HEADER_BYTES + len(row[2]) + len(row[3])
 
 
 @settings(max_examples=150)
@@ -123,13 +124,13 @@ def test_scan_gives_back_what_was_encoded(
     st.integers(1, 255),
 )
 def test_twins_scan_damaged_and_cut_bytes_alike(
-    rows: list[tuple[int, bytes, bytes, bytes, int, int]], base: int, place: int, mask: int
+    rows: list[tuple[int, bytes, bytes, bytes, int, int]], base: int, position: int, mask: int
 ) -> None:
-    """Whatever is flipped and wherever the piece or the segment ends."""
-    data = bytearray(laid(native.Codec(SALT), rows, base))
+    """They agree for any flipped bits, and wherever the piece or the segment ends."""
+    data = bytearray(encode_records(native.Codec(SALT), rows, base))
     end = base + len(data)
-    data[place % len(data)] ^= mask
-    cut = place * 7 % (len(data) + 1)
+    data[position % len(data)] ^= mask
+    cut = position * 7 % (len(data) + 1)
     for piece, stop in ((bytes(data), end), (bytes(data[:cut]), end), (bytes(data[:cut]), base + cut)):
         assert native.Codec(SALT).scan(piece, base, stop) == reference.Codec(SALT).scan(piece, base, stop)
         for start in range(base, base + len(piece) + 1, 7):
@@ -149,8 +150,8 @@ def test_every_flipped_bit_of_a_record_is_noticed(twin: ModuleType) -> None:
 
 
 @TWINS
-def test_record_elsewhere_is_not_a_record(twin: ModuleType) -> None:
-    """Moved within its segment, or lying in another one: both have fooled logs that check content alone."""
+def test_record_at_another_offset_or_in_another_segment_is_corrupt(twin: ModuleType) -> None:
+    """Both cases have fooled logs that checksum only the content."""
     record = twin.Codec(SALT).encode(64, 3, DIGEST, b"n", b"v")
     assert twin.Codec(SALT).decode(record, 64, 64).value == b"v"
     for salt, offset in ((SALT, 65), (bytes(16), 64)):
@@ -159,11 +160,11 @@ def test_record_elsewhere_is_not_a_record(twin: ModuleType) -> None:
 
 
 @TWINS
-def test_damaged_body_is_an_entry_and_damaged_header_is_the_end(twin: ModuleType) -> None:
-    """The header's own check tells whose value it was, and where the next record begins."""
+def test_scan_flags_a_damaged_body_and_stops_at_a_damaged_header(twin: ModuleType) -> None:
+    """The header has its own checksum, so it still identifies the key and the start of the next record."""
     codec = twin.Codec(SALT)
     rows = [(n, bytes([n]) * 16, b"name", b"value", 1, 0) for n in (1, 2, 3)]
-    data = bytearray(laid(codec, rows, 0))
+    data = bytearray(encode_records(codec, rows, 0))
     length = len(data) // 3
     data[length + 50] ^= 1
     scan = codec.scan(data, 0, len(data))
@@ -177,7 +178,8 @@ def test_damaged_body_is_an_entry_and_damaged_header_is_the_end(twin: ModuleType
 
 @TWINS
 def test_zeros_are_never_a_record(twin: ModuleType) -> None:
-    """A file grown by a crash reads as zeros; a salt of zeros gives the mark away, but no check."""
+    """A file that a crash has extended reads as zeros. With a zero salt the marker matches, but no
+    checksum."""
     for salt in (SALT, bytes(16)):
         scan = twin.Codec(salt).scan(bytes(200), 0, 200)
         assert (scan.stop, scan.reason) == (0, native.BROKEN)
@@ -186,9 +188,7 @@ def test_zeros_are_never_a_record(twin: ModuleType) -> None:
 
 @TWINS
 def test_record_inside_a_value_is_not_found(twin: ModuleType) -> None:
-    """A value that looks like a log of the same segment, as read from a stolen file, lies at other
-    offsets.
-    """
+    """A value may contain a copy of the same segment, as from a stolen file, but at different offsets."""
     codec = twin.Codec(SALT)
     inner = codec.encode(0, 9, DIGEST, b"n", b"forged")
     data = bytearray(codec.encode(0, 1, DIGEST, b"n", inner * 3) + codec.encode(1000, 2, DIGEST, b"n", b"v"))
@@ -197,7 +197,7 @@ def test_record_inside_a_value_is_not_found(twin: ModuleType) -> None:
 
 
 def packed(rows: list[tuple[bytes, bytes, bytes, int, int]]) -> tuple[Any, ...]:
-    """Arguments of ``encode_batch`` behind offset and number."""
+    """The arguments of ``encode_batch`` that follow the offset and the sequence number."""
     names = b"".join(row[1] for row in rows)
     values = b"".join(row[2] for row in rows)
     starts, offsets = [0], [0]
@@ -231,7 +231,7 @@ batches = st.lists(
 
 
 @given(batches)
-def test_batch_is_the_records_of_its_values_that_are_not_empty(
+def test_encode_batch_equals_encoding_each_record_with_a_value(
     rows: list[tuple[bytes, bytes, bytes, int, int]],
 ) -> None:
     codec = native.Codec(SALT)
@@ -243,11 +243,11 @@ def test_batch_is_the_records_of_its_values_that_are_not_empty(
             seq += 1
     assert codec.encode_batch(128, 5, *packed(rows)) == expected
     assert reference.Codec(SALT).encode_batch(128, 5, *packed(rows)) == expected
-    of_a_step = b""
+    expected_as_step = b""
     for seq, (*record, flags) in enumerate((row for row in rows if row[2]), 5):
-        of_a_step += codec.encode(128 + len(of_a_step), seq, *record, flags | native.FLAG_STEP)
+        expected_as_step += codec.encode(128 + len(expected_as_step), seq, *record, flags | native.FLAG_STEP)
     for twin in (codec, reference.Codec(SALT)):
-        assert twin.encode_batch(128, 5, *packed(rows), step=True) == of_a_step
+        assert twin.encode_batch(128, 5, *packed(rows), step=True) == expected_as_step
     many = [row[:3] for row in rows]
     assert codec.encode_many(128, 5, many, 3, 1) == reference.Codec(SALT).encode_many(128, 5, many, 3, 1)
     expected = b""
@@ -259,19 +259,18 @@ def test_batch_is_the_records_of_its_values_that_are_not_empty(
 @settings(max_examples=150)
 @given(batches, st.integers(0, 8), st.integers(0, 60), st.binary(min_size=1, max_size=8))
 def test_twins_refuse_the_same_bad_batches(
-    rows: list[tuple[bytes, bytes, bytes, int, int]], which: int, place: int, data: bytes
+    rows: list[tuple[bytes, bytes, bytes, int, int]], which: int, position: int, data: bytes
 ) -> None:
-    """Any array cut short or written over at any place: the same answer or the same exception, never a
-    fault.
-    """
+    """With any array truncated or overwritten anywhere, both give the same result or exception, and no
+    crash."""
     arguments = list(packed(rows))
     if which == 0:
-        arguments[0] += place - 30
+        arguments[0] += position - 30
     elif len(arguments[which]):
-        at = place % len(arguments[which])
+        at = position % len(arguments[which])
         arguments[which] = (
             arguments[which][:at]
-            if place % 2
+            if position % 2
             else (arguments[which][:at] + data + arguments[which][at + len(data) :])
         )
     results = [outcome(twin.Codec(SALT).encode_batch, 0, 1, *arguments) for twin in (native, reference)]
@@ -301,7 +300,7 @@ def test_twins_refuse_the_same_bad_records(arguments: tuple[Any, ...]) -> None:
 
 
 @TWINS
-def test_largest_name_and_last_place_are_allowed(twin: ModuleType) -> None:
+def test_longest_name_and_highest_offset_are_allowed(twin: ModuleType) -> None:
     codec = twin.Codec(SALT)
     record = codec.encode(2**32 - 48 - 65793, 2**48 - 1, DIGEST, b"n" * 65793, b"")
     assert codec.decode(record, 2**32 - len(record), 2**32 - len(record)).name == b"n" * 65793
@@ -313,7 +312,7 @@ def test_recode_moves_the_chosen_records(
 ) -> None:
     rows = [row for row in rows if not row[5] & (native.FLAG_MARK | native.FLAG_FOOTER)]
     other = bytes(16)
-    source = laid(native.Codec(SALT), rows, 128)
+    source = encode_records(native.Codec(SALT), rows, 128)
     entries = native.Codec(SALT).scan(source, 128, 128 + len(source)).entries
     mask = bytes(data.draw(st.lists(st.integers(0, 1), min_size=len(rows), max_size=len(rows))))
     chosen = [row for row, wanted in zip(rows, mask, strict=True) if wanted]
@@ -323,13 +322,13 @@ def test_recode_moves_the_chosen_records(
     ]
     assert results[0] == results[1]
     moved, count, seq_min, seq_max = results[0]
-    assert moved == laid(native.Codec(other), chosen, 700)
+    assert moved == encode_records(native.Codec(other), chosen, 700)
     assert (count, seq_min) == (len(chosen), min((row[0] for row in chosen), default=native.SEQ_MAX))
     assert seq_max == max((row[0] for row in chosen), default=0)
 
 
 @TWINS
-def test_recode_refuses_what_is_not_there(twin: ModuleType) -> None:
+def test_recode_refuses_a_wrong_salt_or_an_entry_out_of_bounds(twin: ModuleType) -> None:
     codec = twin.Codec(SALT)
     data = codec.encode(0, 1, DIGEST, b"n", b"v")
     entries = bytearray(codec.scan(data, 0, len(data)).entries)

@@ -1,4 +1,4 @@
-"""Where a kernel and its twin, or a kernel and its contract, differ. All fail on the shipped code."""
+"""Regression tests for cases in which a kernel differed from its twin, or from its contract."""
 
 import subprocess
 import sys
@@ -10,8 +10,8 @@ from sadik.kernels.native import vclock
 from sadik.kernels.reference import segment as reference
 
 
-def test_scan_of_a_record_that_reaches_beyond_the_end_is_the_same() -> None:
-    """Given its header alone the twin asks for more, and the kernel does not."""
+def test_twins_scan_a_record_that_extends_beyond_the_segment_alike() -> None:
+    """Given only the header, the Python twin used to ask for more data, and the native kernel did not."""
     record = native.Codec(bytes(16)).encode(0, 1, bytes(16), b"name", bytes(100))
     scans = [tuple(twin.Codec(bytes(16)).scan(record[:48], 0, 120)) for twin in (native, reference)]
     assert scans[0] == scans[1]
@@ -24,7 +24,7 @@ def test_an_empty_clock_is_immutable_too() -> None:
 
 
 def test_a_reader_that_ran_out_of_memory_raises_and_does_not_crash() -> None:
-    story = """
+    script = """
 import resource
 from sadik.kernels import frames
 frame = frames.encode(9, 1, (bytes(300 << 20),))
@@ -38,5 +38,5 @@ for data in (memoryview(frame)[30:], b"more"):
     except Exception as error:
         print(type(error).__name__)
 """
-    done = subprocess.run([sys.executable, "-c", story], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout.split()) == (0, ["MemoryError", "ProtocolError"])
+    process = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert (process.returncode, process.stdout.split()) == (0, ["MemoryError", "ProtocolError"])

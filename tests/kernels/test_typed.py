@@ -44,29 +44,29 @@ def test_twins_count_alike(
     assert counted == reference.increment(*arguments)
     again = native.increment(counted, cleared_at, actor, timestamp(5), delta)
     assert again == reference.increment(counted, cleared_at, actor, timestamp(5), delta)
-    # The node's own series goes on.
+    # The node's own series continues.
     assert len(versions.decode(again)[1]) == len(versions.decode(counted)[1])
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_concurrent_increments_add_up(seed: int) -> None:
-    """Whatever the order in which replicas hear of each other, and however often."""
-    chosen = random.Random(seed)
+    """This holds in whatever order the replicas merge, and however often."""
+    rng = random.Random(seed)
     replicas, total, clock = [b"", b"", b""], 0, 1
     for _ in range(40):
-        node = chosen.randrange(3)
-        if chosen.random() < 0.6:
-            amount, clock = chosen.randint(-5, 9), clock + 1
+        node = rng.randrange(3)
+        if rng.random() < 0.6:
+            amount, clock = rng.randint(-5, 9), clock + 1
             replicas[node] = native.increment(replicas[node], 0, node + 1, timestamp(clock), amount)
             total += amount
         else:
-            replicas[node] = versions.merge(replicas[node], chosen.choice(replicas))
+            replicas[node] = versions.merge(replicas[node], rng.choice(replicas))
     for order in permutations(replicas):
         merged = versions.merge(versions.merge(order[0], order[1]), order[2])
         assert native.look(merged, 0, NOW).total == total
 
 
-def test_a_write_ends_the_increments_that_began_before_it() -> None:
+def test_a_write_clears_the_increments_that_began_before_it() -> None:
     counted = native.increment(b"", 0, 1, timestamp(1), 7)
     # Another node has not heard of the counter, and writes the key later.
     written = versions.event(b"", None, 2, timestamp(2), payload=b"10")
@@ -89,7 +89,7 @@ def test_an_add_survives_a_remove_that_has_not_seen_it() -> None:
 
 
 def head(at: int, kind: int, created: int, expires_at_ms: int = -1) -> bytes:
-    """The set of a key to which one node has given a head."""
+    """The version set of a key for which one node has written a head."""
     payload = struct.pack("<QQB", 0, timestamp(created), kind)
     return versions.encode(
         [(at, timestamp(at))], [Value(at, timestamp(at), 0, native.HEAD, expires_at_ms, b"", payload)]
@@ -97,15 +97,15 @@ def head(at: int, kind: int, created: int, expires_at_ms: int = -1) -> bytes:
 
 
 @TWINS
-def test_a_collection_that_begins_twice_keeps_its_expiry(twin: Any) -> None:
-    """The second node has not heard of the key. Whatever says something of the expiry counts."""
+def test_a_collection_that_is_created_twice_keeps_its_expiry(twin: Any) -> None:
+    """The second node has not heard of the key. Only a head that sets or removes the expiry changes it."""
     expiring = versions.merge(head(1, twin.SET, 1), head(2, twin.SET, 1, NOW + 9))
     begun = versions.merge(expiring, head(3, twin.SET, 3))
     assert twin.look(begun, 0, NOW)[:2] == (twin.SET, NOW + 9)
     assert twin.look(begun, 0, NOW + 9)[:3] == (0, -1, (NOW + 9) << 16)
     persisted = versions.merge(begun, head(4, twin.SET, 1))
     assert twin.look(persisted, 0, NOW)[:2] == (twin.SET, -1)
-    # That of another type, or of a collection that a DEL has ended, does not.
+    # The expiry of another type, or of a collection that a DEL has cleared, is not kept.
     assert twin.look(versions.merge(expiring, head(3, twin.HASH, 3)), 0, NOW)[:2] == (twin.HASH, -1)
     deleted = versions.event(b"", None, 9, timestamp(1) + 1, flags=versions.TOMBSTONE)
     assert twin.look(versions.merge(begun, deleted), 0, NOW)[:2] == (twin.SET, -1)
@@ -124,32 +124,34 @@ def test_bad_input_is_refused(twin: Any) -> None:
 
 
 @given(st.binary(min_size=1, max_size=5), st.binary(max_size=80), st.integers(1, 255), st.binary(max_size=80))
-def test_elements_lie_beside_their_key(bucket: bytes, key: bytes, kind: int, element: bytes) -> None:
+def test_an_elements_digest_shares_its_first_half_with_its_keys(
+    bucket: bytes, key: bytes, kind: int, element: bytes
+) -> None:
     name = native_digest.element_name(bucket, key, kind, element)
     assert name == reference_digest.element_name(bucket, key, kind, element)
-    own = native_digest.address_name(bucket, key)
+    key_name = native_digest.address_name(bucket, key)
     digest = native_digest.name_digest(name)
     assert digest == reference_digest.name_digest(name)
-    assert digest[:8] == native_digest.digest(own)[:8]
-    assert native_digest.name_digest(own) == native_digest.digest(own)
-    names = [name, own, name, name[:2]]
+    assert digest[:8] == native_digest.digest(key_name)[:8]
+    assert native_digest.name_digest(key_name) == native_digest.digest(key_name)
+    names = [name, key_name, name, name[:2]]
     lengths = [len(name) for name in names]
     starts = [sum(lengths[:i]) for i in range(4)]
-    found = {}
+    results = {}
     for twin in (native_digest, reference_digest):
         out = bytearray(64)
         columns = [struct.pack("4q", *column) for column in (starts, lengths)]
         twin.name_digests(4, b"".join(names), *columns, out)
-        found[twin] = bytes(out)
-    assert found[native_digest] == found[reference_digest]
-    assert found[native_digest][:48] == digest + native_digest.digest(own) + digest
+        results[twin] = bytes(out)
+    assert results[native_digest] == results[reference_digest]
+    assert results[native_digest][:48] == digest + native_digest.digest(key_name) + digest
     for bad in (b"", b"\0\0\0", b"\1a\0\1"):
         for twin in (native_digest, reference_digest):
             with pytest.raises(InvalidRequest):
                 twin.name_digest(bad)
 
 
-def test_floor_beyond_all_stamps_hides_all() -> None:
+def test_the_maximum_flush_timestamp_hides_everything() -> None:
     data = versions.event(b"", None, 1, timestamp(1), payload=b"a")
     assert native.look(data, UINT64_MAX, NOW, True).value is None
 
@@ -160,7 +162,7 @@ def test_floor_beyond_all_stamps_hides_all() -> None:
     st.integers(0, 3),
     st.just(0) | st.integers(-3, 3).map(timestamp),
 )
-def test_twins_tell_alike_who_is_ahead(data: bytes, known: bytes, actor: int, since: int) -> None:
+def test_twins_agree_on_is_ahead(data: bytes, known: bytes, actor: int, since: int) -> None:
     for reach in (0, 2 << 16, UINT64_MAX):
         arguments = data, known, actor, since, reach
         assert native.is_ahead(*arguments) == reference.is_ahead(*arguments)
@@ -182,7 +184,7 @@ def test_the_dot_of_an_increment_is_backdated_but_not_below_its_series(twin: Any
 
 @TWINS
 def test_a_set_is_ahead_by_writes_of_one_actor(twin: Any) -> None:
-    """Increments stand under names of their own, which follow from the actor."""
+    """Increments are stored under separate actor ids, which are derived from the node's actor."""
     first = twin.increment(versions.encode([], []), 0, 7, timestamp(1), 1)
     second, others = (twin.increment(first, 0, actor, timestamp(2), 1) for actor in (7, 8))
     assert twin.is_ahead(second, first, 7, timestamp(2))
@@ -206,20 +208,22 @@ def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, flushed_at: int,
 
 @TWINS
 @given(st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.integers(0, 255))
-def test_a_head_has_floor_creation_and_kind(twin: Any, flushed_at: int, created: int, kind: int) -> None:
+def test_a_head_payload_has_the_clear_timestamp_creation_time_and_kind(
+    twin: Any, flushed_at: int, created: int, kind: int
+) -> None:
     assert twin.head_payload(flushed_at, created, kind) == struct.pack("<QQB", flushed_at, created, kind)
 
 
 @TWINS
 @given(typed_sets(), st.integers(0, 3))
-def test_a_key_is_as_old_as_its_latest_head_of_that_kind(twin: Any, data: bytes, kind: int) -> None:
+def test_the_creation_time_is_that_of_the_latest_head_of_that_kind(twin: Any, data: bytes, kind: int) -> None:
     values = versions.decode(data)[1]
     heads = [struct.unpack("<QQB", value.payload) for value in values if value.kind == native.HEAD]
     assert twin.created(data, kind) == max([created for _, created, own in heads if own == kind], default=0)
 
 
 @given(typed_sets(), st.randoms(use_true_random=True))
-def test_twins_read_fields_alike_and_time_only_ends_them(data: bytes, rng: random.Random) -> None:
+def test_twins_read_fields_alike_and_time_can_only_expire_them(data: bytes, rng: random.Random) -> None:
     entries, values = versions.decode(data)
     for at, value in enumerate(values):
         if value.kind in (1, native.HEAD, 4):

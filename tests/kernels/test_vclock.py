@@ -1,4 +1,4 @@
-"""The vector clock kernel and its plain twin: same cases on both, laws, bytes, hostile input."""
+"""The vector clock kernel and its Python twin: fixed cases, algebraic laws, encoding and hostile input."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TWINS = pytest.mark.parametrize(
 )
 UINT64_MAX = 2**64 - 1
 
-# Names that share their first eight bytes, hold NUL, or lie beyond ASCII: where order by prefix goes wrong.
+# Names that share their first eight bytes, contain NUL or are not ASCII, which break ordering by prefix.
 actors = st.one_of(
     st.sampled_from(["", "a", "a\0", "ab", "node-0001", "node-0002", "node-000", "é", "\U0001f600", "￿"]),
     st.sampled_from([0, 1, 2, 97, UINT64_MAX]),
@@ -35,7 +35,7 @@ pairs = st.dictionaries(actors, st.tuples(counters, times), max_size=6).map(
 
 
 def outcome(call: Callable[[], Any]) -> Any:
-    """What a call gives in comparable form, or the class of what it raises."""
+    """The result of a call in comparable form, or the class of its exception."""
     try:
         result = call()
     except (CorruptRecord, InvalidRequest, TypeError) as error:
@@ -44,7 +44,7 @@ def outcome(call: Callable[[], Any]) -> Any:
 
 
 def both(*drawn: list[tuple[Any, int, int]]) -> list[list[Any]]:
-    """Each list of pairs as a native and as a plain clock."""
+    """Each list of pairs as a native clock and as a reference clock."""
     return [
         [kind.from_pairs(items) for items in drawn] for kind in (native.VectorClock, reference.VectorClock)
     ]
@@ -74,9 +74,9 @@ def test_twins_agree(left: Any, right: Any, actor: Any, now_ms: int, pairs_max: 
 
 @settings(max_examples=60)
 @given(pairs, pairs, pairs)
-def test_merge_is_a_join(one: Any, two: Any, three: Any) -> None:
-    """Commutes, associates, is idempotent, times included; the least clock that descends from both."""
-    a, b, c = both(one, two, three)[0]
+def test_merge_is_a_join(one: Any, two: Any, third_clock: Any) -> None:
+    """Merge is commutative, associative and idempotent, including the times. It is the least upper bound."""
+    a, b, c = both(one, two, third_clock)[0]
     merged = a.merge(b)
     assert merged.pairs() == b.merge(a).pairs()
     assert a.merge(b).merge(c).pairs() == a.merge(b.merge(c)).pairs()
@@ -132,10 +132,10 @@ def test_every_damage_is_reported_or_harmless(clock: Any) -> None:
         damaged = bytearray(encoded)
         damaged[bit // 8] ^= 1 << bit % 8
         try:
-            found = clock.decode(damaged)
+            decoded = clock.decode(damaged)
         except CorruptRecord:
             continue
-        assert found.encode() == damaged
+        assert decoded.encode() == damaged
 
 
 @given(st.binary(max_size=80), st.integers(0, 3))
@@ -150,8 +150,8 @@ def test_twins_agree_on_any_bytes(noise: bytes, count: int) -> None:
 
 
 @TWINS
-def test_false_count_takes_no_memory(clock: Any) -> None:
-    """Four bytes from outside must not order a hundred gigabytes."""
+def test_a_false_count_allocates_no_memory(clock: Any) -> None:
+    """Four untrusted bytes must not cause an allocation of a hundred gigabytes."""
     with pytest.raises(CorruptRecord):
         clock.decode(b"\x01\xff\xff\xff\xff")
 
@@ -174,15 +174,17 @@ def test_false_count_takes_no_memory(clock: Any) -> None:
         ({b"a": 1}, 0, TypeError),
     ],
 )
-def test_what_is_no_clock_is_refused(clock: Any, counters: Any, now_ms: int, error: type[Exception]) -> None:
-    """Nothing is bent to fit."""
+def test_invalid_counters_actors_and_times_are_refused(
+    clock: Any, counters: Any, now_ms: int, error: type[Exception]
+) -> None:
+    """Nothing is coerced."""
     with pytest.raises(error):
         clock(counters, now_ms)
 
 
 @TWINS
-def test_edges_of_numbers(clock: Any) -> None:
-    """Counters stop at 64 bits with an error; 0 is absence; an actor given twice is a mistake."""
+def test_edge_cases_of_counters_and_arguments(clock: Any) -> None:
+    """A counter that overflows 64 bits raises, 0 means absent, and a duplicate actor is refused."""
     with pytest.raises(InvalidRequest):
         clock({"a": UINT64_MAX}).increment("a")
     assert clock({"a": UINT64_MAX - 1}).increment("a").counter("a") == UINT64_MAX
@@ -212,7 +214,7 @@ def test_int_and_str_actors_differ(clock: Any) -> None:
 
 @TWINS
 def test_clocks_are_immutable_values(clock: Any) -> None:
-    """Operations make new clocks; equal ones are interchangeable as keys; times do not matter for that."""
+    """Operations return new clocks. Equal clocks are interchangeable as dict keys, whatever their times."""
     first = clock({"a": 1, 5: 2}, 10)
     second = first.increment("a", 20)
     assert (first.counter("a"), second.counter("a")) == (1, 2)
@@ -225,13 +227,13 @@ def test_clocks_are_immutable_values(clock: Any) -> None:
 
 
 @TWINS
-def test_time_of_a_pair_never_falls(clock: Any) -> None:
+def test_time_of_a_pair_never_decreases(clock: Any) -> None:
     """A wall clock that went back must not make the newest pair the oldest."""
     value = clock().increment("a", 50).increment("a", 20)
     assert value.pairs() == (("a", 2, 50),)
 
 
-def test_names_are_counted_right() -> None:
+def test_actor_names_have_correct_reference_counts() -> None:
     """A name is kept alive by each clock that holds it, and by none afterwards."""
     name = "a-name-of-its-own-" + str(id(object()))
     before = sys.getrefcount(name)
@@ -256,8 +258,8 @@ def test_names_are_counted_right() -> None:
     assert sys.getrefcount(name) == before
 
 
-def test_merge_gives_back_the_side_that_already_is_the_result() -> None:
-    """Merging with an ancestor makes nothing."""
+def test_merge_returns_the_operand_that_already_equals_the_result() -> None:
+    """Merging with an ancestor allocates nothing."""
     old = native.VectorClock({"a": 1, "b": 2})
     new = old.increment("b")
     assert old.merge(new) is new

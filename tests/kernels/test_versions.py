@@ -1,4 +1,4 @@
-"""The versions kernel and its plain twin: same cases on both, laws of the merge, hostile bytes."""
+"""The versions kernel and its Python twin: fixed cases, the laws of the merge, and hostile bytes."""
 
 from __future__ import annotations
 
@@ -28,13 +28,12 @@ from tests.kernels.version_cases import (
     times,
 )
 
-# ---- the format
-# ----------------------------------------------------------------------------------------------------
+# The format.
 
 
 @TWINS
 def test_bytes_are_pinned(twin: Any) -> None:
-    """These bytes lie on disks: they may never change for version 1."""
+    """These bytes are stored on disk, so they must never change for version 1."""
     values = [
         Value(1, 2, 0, 0, -1, b"", b"ab"),
         Value(UINT64_MAX, 0x0102030405060708, 1, 5, 9, b"\xff", b""),
@@ -54,8 +53,8 @@ def test_bytes_are_pinned(twin: Any) -> None:
 
 
 @TWINS
-def test_nothing_known_is_the_empty_string(twin: Any) -> None:
-    """A key never written and a set with nothing left in it are one state."""
+def test_the_empty_version_set_is_the_empty_string(twin: Any) -> None:
+    """A key that was never written and a set with nothing left in it are the same state."""
     assert twin.encode([], []) == b""
     assert twin.decode(b"") == ([], [])
     assert twin.timestamp_max(b"") == 0
@@ -67,7 +66,7 @@ def test_nothing_known_is_the_empty_string(twin: Any) -> None:
 
 @given(parts())
 def test_decode_inverts_encode(pair: tuple[list[tuple[int, int]], list[Any]]) -> None:
-    """No field is lost or bent, whatever its size."""
+    """No field is lost or altered, whatever its size."""
     encoded = same("encode", *pair)
     assert same("decode", encoded) == pair
     for kind in (bytearray, memoryview):
@@ -97,8 +96,8 @@ def test_decode_inverts_encode(pair: tuple[list[tuple[int, int]], list[Any]]) ->
         ([(1, 1)], [Value(1, 1, 0, 0, -1, bytes(65536), b"")]),
     ],
 )
-def test_encode_refuses_what_is_no_set(twin: Any, entries: list[Any], values: list[Any]) -> None:
-    """Each invariant of the format is checked where a set is made, not when it is found broken on a disk."""
+def test_encode_refuses_an_invalid_version_set(twin: Any, entries: list[Any], values: list[Any]) -> None:
+    """Each invariant of the format is checked when a set is created, before it can reach a disk."""
     with pytest.raises(InvalidRequest):
         twin.encode(entries, values)
 
@@ -131,15 +130,14 @@ def test_every_damage_is_reported_or_harmless(twin: Any) -> None:
 @given(st.binary(max_size=200), st.integers(0, 3), st.integers(0, 3))
 @example(b"", 1, 0)
 def test_twins_agree_on_any_bytes(noise: bytes, entries: int, values: int) -> None:
-    """Bytes behind a plausible header reach the checks that pure noise never would."""
+    """Noise after a plausible header reaches checks that pure noise never would."""
     for data in (noise, struct.pack("<BBHH", 1, 0, entries, values) + noise):
         same("decode", data)
         same("merge", data, b"")
         same("discard", data, [(1, 1)])
 
 
-# ---- views
-# ---------------------------------------------------------------------------------------------------------
+# Views.
 
 
 @given(sets, floors, times)
@@ -159,21 +157,22 @@ def test_twins_agree_on_views(data: bytes, flushed_at: int, now_ms: int) -> None
 
 @given(sets, sets, times)
 def test_twins_agree_on_when_a_set_is_due(left: bytes, met: bytes, now_ms: int) -> None:
-    """Nobody waits for a set of which no value expires."""
+    """A set without an expiring value is never due."""
     due = same("due", left, met, now_ms)
     assert due == -1 or due in [value.expires_at_ms for value in native.decode(left)[1]]
 
 
 @TWINS
-def test_ephemeral_names_are_pinned(twin: Any) -> None:
-    """Nodes of all versions must tell them apart, and the name given again is the same."""
+def test_ephemeral_actor_ids_are_pinned(twin: Any) -> None:
+    """Nodes of all releases must recognize them, and the function is idempotent."""
     assert twin.ephemeral(0xFEDC_BA98_7654_3210) == 0x5E9A_E198_7654_3210
     assert twin.ephemeral(0x5E9A_E198_7654_3210) == 0x5E9A_E198_7654_3210
 
 
 @TWINS
 def test_newer_tombstone_hides_older_sibling_from_the_single_view(twin: Any) -> None:
-    """RESP GET shows one answer: the delete that came last; HTTP still shows the sibling it did not see."""
+    """RESP GET shows only the latest version, the delete. HTTP still shows the sibling that it did not
+    see."""
     written = twin.event(b"", None, 1, 10, payload=b"kept")
     deleted = twin.event(written, (), 2, 20, flags=twin.TOMBSTONE)
     assert twin.newest(deleted, 0, 0) is None
@@ -184,7 +183,7 @@ def test_newer_tombstone_hides_older_sibling_from_the_single_view(twin: Any) -> 
 
 @TWINS
 def test_value_lives_until_the_millisecond_it_expires(twin: Any) -> None:
-    """Expiry is part of the version, so every replica draws the same line."""
+    """The expiry is part of the version, so every replica expires it at the same time."""
     data = twin.event(b"", None, 1, 1, expires_at_ms=1000, payload=b"x")
     assert [twin.newest(data, 0, now) is not None for now in (0, 999, 1000, 1001)] == [
         True,
@@ -196,8 +195,8 @@ def test_value_lives_until_the_millisecond_it_expires(twin: Any) -> None:
 
 
 @TWINS
-def test_floor_hides_what_is_not_above_it(twin: Any) -> None:
-    """FLUSHDB: a stamp at the floor is gone, the next one is not."""
+def test_flush_timestamp_hides_values_up_to_and_including_it(twin: Any) -> None:
+    """After FLUSHDB, a value with exactly the flush timestamp is hidden, and the next one is not."""
     data = twin.event(twin.event(b"", None, 1, 10, payload=b"old"), (), 1, 11, payload=b"new")
     assert [len(twin.siblings(data, flushed_at, 0)) for flushed_at in (9, 10, 11)] == [2, 1, 0]
     assert twin.newest(data, 10, 0).payload == b"new"
@@ -205,7 +204,7 @@ def test_floor_hides_what_is_not_above_it(twin: Any) -> None:
 
 
 @TWINS
-def test_equal_stamps_are_ordered_by_actor(twin: Any) -> None:
+def test_equal_timestamps_are_ordered_by_actor(twin: Any) -> None:
     """Every replica shows the same winner."""
     data = twin.merge(
         twin.event(b"", None, 9, 5, payload=b"nine"), twin.event(b"", None, 2, 5, payload=b"two")
@@ -217,7 +216,7 @@ def test_equal_stamps_are_ordered_by_actor(twin: Any) -> None:
 
 @given(sets, sets, st.binary(min_size=16, max_size=16))
 def test_fingerprint_covers_dots_and_not_entries(left: bytes, right: bytes, digest: bytes) -> None:
-    """A replica that pruned its entries must not look different to the Merkle exchange."""
+    """A replica that has pruned its entries must not look different to anti-entropy."""
     fingerprint = same("fingerprint", digest, left)
     assert (fingerprint == 0) == (not native.decode(left)[1])
     dots = [[value[:2] for value in native.decode(data)[1]] for data in (left, right)]
@@ -227,7 +226,7 @@ def test_fingerprint_covers_dots_and_not_entries(left: bytes, right: bytes, dige
 
 
 @given(st.lists(st.tuples(st.binary(min_size=16, max_size=16), st.one_of(sets, st.just(b""))), max_size=5))
-def test_fingerprints_are_those_of_each(rows: list[tuple[bytes, bytes]]) -> None:
+def test_batch_fingerprints_equal_the_single_ones(rows: list[tuple[bytes, bytes]]) -> None:
     offsets = [0]
     for _, data in rows:
         offsets.append(offsets[-1] + len(data))
@@ -251,7 +250,7 @@ def test_hidden_elements_are_the_old_ones_of_one_key(rows, cleared_at):
 
 
 @TWINS
-def test_hidden_elements_of_columns_that_do_not_fit(twin):
+def test_hidden_elements_refuses_inconsistent_columns(twin):
     two = struct.pack("<I", 2)
     with pytest.raises(CorruptRecord):
         twin.hidden_elements(bytes(16), two, two, b"k1", b"xx", b"k", 1)
@@ -261,7 +260,7 @@ def test_hidden_elements_of_columns_that_do_not_fit(twin):
 
 
 @TWINS
-def test_fingerprints_of_what_is_no_set(twin: Any) -> None:
+def test_fingerprints_refuses_invalid_sets_and_offsets(twin: Any) -> None:
     offsets = struct.pack("<3q", 0, 0, 1)
     with pytest.raises(CorruptRecord):
         twin.fingerprints(2, bytes(32), b"x", offsets)
@@ -277,8 +276,7 @@ def test_fingerprints_of_what_is_no_set(twin: Any) -> None:
             twin.fingerprints(*wrong)
 
 
-# ---- changes
-# -------------------------------------------------------------------------------------------------------
+# Changes.
 
 
 @given(sets, st.one_of(st.none(), covers), actors, stamps, st.binary(max_size=20), st.integers(-1, 2))
@@ -294,14 +292,14 @@ def test_event_is_discard_and_a_new_dot(
     entries, values = native.decode(remaining)
     assert native.decode(result)[1] == sorted([*values, *native.decode(dotted)[1]])
     assert dict(native.context(result)) == {**dict(entries), actor: timestamp}
-    # What was there before adds nothing to what came after.
+    # Merging the old state into the new one changes nothing.
     if seen is None or dict(native.context(data)).items() <= dict(seen).items():
         assert native.merge(data, result) == result
 
 
 @given(sets, covers)
 def test_twins_agree_on_discard(data: bytes, seen: list[tuple[int, int]]) -> None:
-    """Discards are prefixes: nothing with a stamp above the context's goes."""
+    """A discard removes a prefix of each actor's dots, and nothing with a timestamp above the context's."""
     result = same("discard", data, seen)
     kept = [value for value in native.decode(data)[1] if value.stamp > dict(seen).get(value.actor, 0)]
     assert native.decode(result)[1] == kept
@@ -309,7 +307,7 @@ def test_twins_agree_on_discard(data: bytes, seen: list[tuple[int, int]]) -> Non
 
 @given(sets, floors)
 def test_twins_agree_on_prune_and_keep_newest(data: bytes, horizon: int) -> None:
-    """Pruning forgets tombstones and bare entries, never a value."""
+    """Pruning purges tombstones and entries without a value, but never a live value."""
     pruned = same("prune", data, horizon)
     values = [value for value in native.decode(data)[1] if not value.flags]
     assert [value for value in native.decode(pruned)[1] if not value.flags] == values
@@ -326,33 +324,33 @@ def test_twins_agree_on_prune_and_keep_newest(data: bytes, horizon: int) -> None
 
 @TWINS
 def test_prune_of_an_old_delete_leaves_nothing(twin: Any) -> None:
-    """The end of a deleted key's life."""
+    """This is the last step in purging a deleted key."""
     data = twin.event(twin.event(b"", None, 1, 5, payload=b"x"), None, 2, 9, flags=twin.TOMBSTONE)
     assert twin.prune(data, 9) == data
     assert twin.prune(data, 10) == b""
 
 
 @given(sets, floors)
-def test_forgetting_drops_bare_entries_and_nothing_else(data: bytes, horizon: int) -> None:
-    """Values and tombstones stay with the entries they need; whatever was forgotten was bare, in a set where
-    nothing is new: an old entry may have lost its value to a write that not all replicas have heard of.
-    """
-    forgotten = same("forget", data, horizon)
+def test_forget_drops_only_entries_without_a_value(data: bytes, horizon: int) -> None:
+    """Values and tombstones stay, with their entries. Entries without a value are dropped only if the whole
+    set is older than the horizon, because a newer write that some replicas lack may have replaced their
+    value."""
+    trimmed = same("forget", data, horizon)
     entries, values = native.decode(data)
-    left = native.context(forgotten)
-    assert native.decode(forgotten)[1] == values
+    left = native.context(trimmed)
+    assert native.decode(trimmed)[1] == values
     assert set(left) <= set(entries)
     valued = {value.actor for value in values}
     is_past = all(seen < horizon for _, seen in entries)
     assert set(entries) - set(left) == {entry for entry in entries if is_past and entry[0] not in valued}
-    assert native.forget(forgotten, horizon) == forgotten
-    # Pruning is forgetting, and letting go of old tombstones before it.
+    assert native.forget(trimmed, horizon) == trimmed
+    # ``prune`` first drops old tombstones, and then does what ``forget`` does.
     assert native.forget(native.prune(data, horizon), horizon) == native.prune(data, horizon)
 
 
 @TWINS
-def test_key_written_by_a_thousand_runs_stays_small_where_that_is_safe(twin: Any) -> None:
-    """Each run is an actor; without forgetting the 65th could not write any more."""
+def test_key_written_by_a_thousand_actors_stays_small_if_old_entries_are_dropped(twin: Any) -> None:
+    """Each start of a node is a new actor. Without ``forget``, the set would reach the limit of 64 actors."""
     data = b""
     for run in range(1, 1001):
         covered = twin.discard(data, twin.context(data))
@@ -361,10 +359,8 @@ def test_key_written_by_a_thousand_runs_stays_small_where_that_is_safe(twin: Any
 
 
 @TWINS
-def test_event_needs_a_stamp_above_all_it_knows(twin: Any) -> None:
-    """A dot that could exist already must never be minted: the one rule whose breach loses writes (Riak
-    679).
-    """
+def test_event_needs_a_timestamp_above_all_known_ones(twin: Any) -> None:
+    """A dot that could already exist must never be issued, because that loses writes (Riak 679)."""
     data = twin.event(b"", None, 1, 10)
     for seen, timestamp in ((None, 10), (None, 9), ((), 10), ([(2, 30)], 30), ((), 0)):
         with pytest.raises(InvalidRequest):
@@ -379,7 +375,7 @@ def test_event_needs_a_stamp_above_all_it_knows(twin: Any) -> None:
 
 @TWINS
 def test_client_writes_stop_at_64_siblings(twin: Any) -> None:
-    """A limit that is reached is a clear refusal, and merges pass it."""
+    """A write beyond the limit is refused explicitly, but merges may exceed it."""
     full = b""
     for timestamp in range(1, 65):
         full = twin.event(full, (), 1, timestamp)
@@ -390,28 +386,28 @@ def test_client_writes_stop_at_64_siblings(twin: Any) -> None:
 
 
 @TWINS
-def test_write_leaves_the_64_newest_actors(twin: Any) -> None:
-    """A key that 64 runs of nodes have written is written by the next one, too; merges pass the limit."""
-    crowd = twin.encode([(actor, 1 + actor % 50) for actor in range(64)], [])
-    assert len(twin.context(twin.event(crowd, None, 63, 99))) == 64
-    after = twin.context(twin.event(crowd, None, 64, 99))
-    # Of the two oldest the first stays.
+def test_write_keeps_the_64_newest_actors(twin: Any) -> None:
+    """A key that 64 actors have written accepts a write by another one. Merges may exceed the limit."""
+    many_actors = twin.encode([(actor, 1 + actor % 50) for actor in range(64)], [])
+    assert len(twin.context(twin.event(many_actors, None, 63, 99))) == 64
+    after = twin.context(twin.event(many_actors, None, 64, 99))
+    # Of the two oldest actors, the first stays.
     assert after == [(actor, 1 + actor % 50) for actor in range(64) if actor != 50] + [(64, 99)]
-    merged = twin.merge(crowd, twin.encode([(actor, 1) for actor in range(200, 300)], []))
+    merged = twin.merge(many_actors, twin.encode([(actor, 1) for actor in range(200, 300)], []))
     assert len(twin.context(merged)) == 164
     assert len(twin.context(twin.event(merged, None, 64, 99))) == 64
 
 
 @TWINS
 def test_actors_of_replaced_values_stay(twin: Any) -> None:
-    """Other replicas have those values still, and must be told that they are gone."""
-    crowd = twin.encode(
+    """Other replicas still have those values, and must learn that they were replaced."""
+    many_actors = twin.encode(
         [(actor, actor) for actor in range(1, 65)],
         [twin.Value(1, 1, 0, 0, -1, b"", b"old"), twin.Value(64, 64, 0, 0, -1, b"", b"new")],
     )
-    after = twin.event(crowd, None, 99, 100)
+    after = twin.event(many_actors, None, 99, 100)
     assert len(twin.context(after)) == 64
-    assert len(twin.decode(twin.merge(crowd, after))[1]) == 1
+    assert len(twin.decode(twin.merge(many_actors, after))[1]) == 1
     full = twin.encode(
         [(actor, actor) for actor in range(1, 65)],
         [twin.Value(actor, actor, 0, 0, -1, b"", b"") for actor in range(1, 65)],
@@ -421,24 +417,24 @@ def test_actors_of_replaced_values_stay(twin: Any) -> None:
 
 @TWINS
 def test_actors_of_values_stay_however_old(twin: Any) -> None:
-    """A value without its actor's entry would be no version set."""
+    """A value without its actor's entry would make the version set invalid."""
     full = b""
     for actor in range(1, 64):
         full = twin.event(full, (), actor, actor)
-    crowd = twin.merge(full, twin.encode([(actor, 500) for actor in range(100, 200)], []))
-    entries, values = twin.decode(twin.event(crowd, (), 99, 501))
+    many_actors = twin.merge(full, twin.encode([(actor, 500) for actor in range(100, 200)], []))
+    entries, values = twin.decode(twin.event(many_actors, (), 99, 501))
     assert [actor for actor, _ in entries] == [*range(1, 64), 99]
     assert len(values) == 64
 
 
 @given(sets, st.lists(st.tuples(st.integers(5, 300), st.integers(1, 40)), min_size=60, max_size=120))
 def test_native_drops_the_actors_that_the_reference_drops(held: bytes, others: list[tuple[int, int]]) -> None:
-    """On any mix of values, ages and ties."""
-    crowd = native.merge(held, native.encode(sorted(dict(others).items()), []))
-    timestamp = native.timestamp_max(crowd) + 1
+    """They agree for any mix of values, ages and ties."""
+    many_actors = native.merge(held, native.encode(sorted(dict(others).items()), []))
+    timestamp = native.timestamp_max(many_actors) + 1
     if timestamp <= UINT64_MAX:
-        same("event", crowd, None, 7, timestamp)
-        same("event", crowd, (), 7, timestamp)
+        same("event", many_actors, None, 7, timestamp)
+        same("event", many_actors, (), 7, timestamp)
 
 
 @TWINS
@@ -452,13 +448,12 @@ def test_merge_beyond_the_format_is_refused(twin: Any) -> None:
     assert len(twin.context(twin.merge(left, left))) == half
 
 
-# ---- merge
-# ---------------------------------------------------------------------------------------------------------
+# Merging.
 
 
 @given(sets, sets)
 def test_merge_commutes_and_is_idempotent(left: bytes, right: bytes) -> None:
-    """Replicas end equal whatever order messages come in, and however often."""
+    """Replicas converge in whatever order messages arrive, and however often."""
     merged = same("merge", left, right)
     assert native.merge(right, left) == merged
     assert native.merge(merged, left) == merged == native.merge(right, merged)
@@ -468,13 +463,15 @@ def test_merge_commutes_and_is_idempotent(left: bytes, right: bytes) -> None:
 
 @settings(max_examples=60)
 @given(sets, sets, sets)
-def test_merge_associates(one: bytes, two: bytes, three: bytes) -> None:
-    """So does the grouping of messages."""
-    assert native.merge(native.merge(one, two), three) == native.merge(one, native.merge(two, three))
+def test_merge_associates(first: bytes, second: bytes, third: bytes) -> None:
+    """The grouping of messages does not matter either."""
+    assert native.merge(native.merge(first, second), third) == native.merge(
+        first, native.merge(second, third)
+    )
 
 
 @given(parts(), parts())
-def test_merge_loses_nothing_that_nobody_covered(
+def test_merge_drops_only_values_that_the_other_side_has_superseded(
     left: tuple[list[tuple[int, int]], list[Any]], right: tuple[list[tuple[int, int]], list[Any]]
 ) -> None:
     """The definition of the merge, on explicit sets of dots."""
@@ -505,11 +502,11 @@ def test_merge_loses_nothing_that_nobody_covered(
         max_size=3,
     )
 )
-def test_replicas_converge_even_if_a_dot_stands_for_two_values(
+def test_replicas_converge_even_if_two_values_share_a_dot(
     drawn: list[list[tuple[int, bytes, int]]],
 ) -> None:
-    """An actor that breaks its promise costs a value, never the agreement of the replicas."""
-    one, two, three = (
+    """An actor that reuses a dot may lose a value, but the replicas still agree."""
+    first, second, third = (
         native.encode(
             [(0, 9), (1, 9), (2, 9)],
             [
@@ -519,12 +516,14 @@ def test_replicas_converge_even_if_a_dot_stands_for_two_values(
         )
         for items in drawn
     )
-    assert same("merge", one, two) == same("merge", two, one)
-    assert native.merge(native.merge(one, two), three) == native.merge(one, native.merge(two, three))
+    assert same("merge", first, second) == same("merge", second, first)
+    assert native.merge(native.merge(first, second), third) == native.merge(
+        first, native.merge(second, third)
+    )
 
 
-def test_merge_gives_back_the_side_that_already_is_the_result() -> None:
-    """The common case of replication builds nothing and costs no memory."""
+def test_merge_returns_the_operand_that_already_equals_the_result() -> None:
+    """The common case of replication allocates nothing."""
     old = native.event(b"", None, 1, 1, payload=b"x")
     new = native.event(old, None, 1, 2, payload=b"y")
     assert native.merge(old, new) is new
@@ -540,8 +539,7 @@ def test_twins_name_the_fields_of_a_value_alike() -> None:
     assert native.Value._fields == reference.Value._fields
 
 
-# ---- the point of it all
-# -------------------------------------------------------------------------------------------
+# Sibling explosion.
 
 
 @TWINS

@@ -20,7 +20,7 @@ def timestamp(ms: int) -> int:
 
 @st.composite
 def typed_sets(draw: Any) -> bytes:
-    """Sets with every kind of value, whose stamps and expiries are close to each other."""
+    """Sets with every kind of value, whose timestamps and expiries are close to each other."""
     times = st.integers(-3, 3).map(timestamp)
     values = {}
     for _ in range(draw(st.integers(0, 6))):

@@ -1,4 +1,4 @@
-"""The twins, generated sets, and one outcome of both twins, for all tests of version sets."""
+"""Shared by all tests of version sets: the twins, generated sets, and a call that compares both twins."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ERRORS = (CorruptRecord, InvalidRequest, LimitReached, ValueError, TypeError)
 
 Value = native.Value
 
-# Few actors and small stamps, so that sets overlap, plus the ends of the range.
+# Few actors and small timestamps, so that sets overlap, plus the ends of the range.
 SHORT_LIVED = [native.ephemeral(actor) for actor in (1, 2)]
 actors = st.one_of(st.integers(0, 4), st.sampled_from([*SHORT_LIVED, 2**63, UINT64_MAX]))
 stamps = st.one_of(st.integers(1, 12), st.sampled_from([2**63, UINT64_MAX]))
@@ -31,7 +31,7 @@ times = st.one_of(st.just(-1), st.integers(0, 5), st.just(2**63 - 1))
 
 @cache
 def content(actor: int, timestamp: int) -> Any:
-    """The value of a dot: the same wherever it turns up, as a dot stands for one event."""
+    """The value of a dot. It is the same in every set, because a dot identifies one write."""
     rng = random.Random(actor * 31 + timestamp)
     tombstone = rng.random() < 0.25
     expires_at_ms = rng.choice([1, 3] if actor in SHORT_LIVED else [-1, -1, 0, 3])
@@ -48,7 +48,7 @@ def content(actor: int, timestamp: int) -> Any:
 
 
 def near(seen: int) -> list[int]:
-    """Up to four stamps that may be alive below ``seen``, ascending, itself among them."""
+    """Up to four timestamps at or below ``seen`` that may have live values, ascending, including ``seen``."""
     return sorted({max(1, seen - 5), max(1, seen - 2), max(1, seen - 1), seen})
 
 
@@ -77,7 +77,7 @@ def outcome(call: Callable[[], Any]) -> Any:
 
 
 def same(name: str, *arguments: Any) -> Any:
-    """Both twins give, or raise, the same; returns it."""
+    """Assert that both twins return the same result or raise the same error, and return that."""
     results = [outcome(lambda twin=twin: getattr(twin, name)(*arguments)) for twin in (native, reference)]
     assert results[0] == results[1], (name, arguments)
     return results[0]

@@ -1,6 +1,7 @@
 """The membership of a few nodes over simulated links, without the rest of a node.
 
-The links run in virtual time. The membership has a hand clock, and gossips only when the test begins a round.
+The links run in virtual time. The membership has a manual clock, and gossips only when the test begins a
+round.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ NAMES = ("amber", "birch", "cedar", "dahlia", "elder")
 
 
 def at_once(work: Callable[[], object], done: Callable[[None], None]) -> None:
-    """Do a computation here and now."""
+    """Run a computation synchronously."""
     work()
     done(None)
 
@@ -46,7 +47,7 @@ class End(Peers):
 
     Attributes:
         calls: (node, kind, length) of each call that it has made.
-        refusals: The reasons for which other nodes did not let it in.
+        refusals: The reasons for which other nodes refused its links.
     """
 
     def __init__(self, network: ScriptedNetwork, identity: Identity, port: int) -> None:
@@ -102,7 +103,7 @@ async def settle() -> None:
 
 
 class Disk(dict[str, bytes]):
-    """The values that a node keeps between two runs."""
+    """The values that a node persists across restarts."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -136,7 +137,7 @@ class Runner:
         node = NodeId(name)
         self.disk = Disk() if disk is None else disk
         entropy = SeededEntropy(port)
-        facts = NodeInfo(
+        info = NodeInfo(
             cluster="test",
             cluster_id=CLUSTER_ID,
             node=node,
@@ -150,10 +151,10 @@ class Runner:
             zone="z1",
             capacity=100,
         )
-        identity = Identity("test", CLUSTER_ID, node, facts.actor, facts.directory)
+        identity = Identity("test", CLUSTER_ID, node, info.actor, info.directory)
         self.end = End(network, identity, port)
         self.members = Membership(
-            facts,
+            info,
             CONFIG,
             peers=self.end,
             transport=self.end.transport,
@@ -177,7 +178,7 @@ class Runner:
 
     @property
     def states(self) -> dict[str, str]:
-        return {it["node"]: it["state"] for it in self.members.members()}
+        return {member["node"]: member["state"] for member in self.members.members()}
 
 
 class SharedWords:
@@ -218,7 +219,7 @@ class SharedWords:
 
 
 async def idle(*runners: Runner) -> None:
-    """Wait until no gossip is under way."""
+    """Wait until no gossip is in flight."""
     for _ in range(10_000):
         await pass_ms(1)
         if all(len(runner.members._tasks) <= 1 for runner in runners):
@@ -261,7 +262,7 @@ async def committed(runners: list[Runner]) -> None:
 
 
 async def moved(*runners: Runner) -> None:
-    """Take the steps that a change of the layout takes once all data is where it must be."""
+    """Advance the layout through its rebalancing steps, as if all data had been copied."""
     first = runners[0].members
     while not first.state.layout.is_settled:
         first.advance(first.state.layout)
@@ -282,8 +283,8 @@ async def ask_seeds(
     port: int = 900,
 ) -> JoinAnswer:
     """The answer to the JOIN of a new node. ``on_wait`` is called before each of its pauses."""
-    unborn = End(network, Identity("test", "", NodeId(node), 9, 0), port)
-    await unborn.transport.start()
+    joiner = End(network, Identity("test", "", NodeId(node), 9, 0), port)
+    await joiner.transport.start()
     waits: list[float] = []
 
     async def pause(seconds: float) -> None:
@@ -294,11 +295,11 @@ async def ask_seeds(
 
     answer = await join(
         NodeId(node),
-        peers=unborn,
-        transport=unborn.transport,
+        peers=joiner,
+        transport=joiner.transport,
         seeds=[Address("127.0.0.1", seed) for seed in seeds],
         entropy=SeededEntropy(1),
         pause=pause,
     )
-    await unborn.crash()
+    await joiner.crash()
     return answer
