@@ -6,7 +6,7 @@ NOON = 1_700_000_000_000
 
 
 class HandClock:
-    """A wall clock and a monotonic clock that stand still until the test moves them.
+    """A wall clock and a monotonic clock that advance only when the test moves them.
 
     Attributes:
         now_ms: The time of both clocks.

@@ -1,4 +1,4 @@
-"""A client as a program makes it: what it is told, when it opens, and where it runs."""
+"""Constructing and opening a client, and the event loop that it is bound to."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from sadik.errors import InvalidRequest
 from tests.client.fake_nodes import KEY, FakeNode, client, nothing, running_in_thread, turns, until
 
 
-def test_client_is_told_how_to_begin():
-    """Before it is open, and with addresses that are none."""
+def test_unopened_client_and_invalid_arguments_are_refused():
 
     async def scenario() -> None:
         with pytest.raises(InvalidRequest, match="not open"):
@@ -30,8 +29,8 @@ def test_client_is_told_how_to_begin():
         Limits(timeout_ms=0)
 
 
-def test_second_of_two_openings_at_once_is_refused():
-    """As one that comes later is: else the first one's connections and its task would stay for ever."""
+def test_second_of_two_concurrent_opens_is_refused():
+    """Otherwise the connections and the refresh task of the first would leak."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
@@ -43,27 +42,29 @@ def test_second_of_two_openings_at_once_is_refused():
             tasks = [t.get_coro().__name__ for t in asyncio.all_tasks() if t is not asyncio.current_task()]
             assert "_keep_fresh" not in tasks
             await until(lambda: node.connections == 0)
-            assert [type(one) for one in opened if isinstance(one, Exception)] == [InvalidRequest]
+            assert [type(result) for result in opened if isinstance(result, Exception)] == [InvalidRequest]
 
     asyncio.run(scenario())
 
 
 def test_client_belongs_to_one_event_loop():
-    """Cause: its connections live in the loop that opened it; in another one a call ended in a RuntimeError,
-    sometimes after it was sent. Cure: it is refused before anything is sent, and says why.
+    """Regression: a call from another loop raised RuntimeError, sometimes after the request was sent.
+
+    The connections belong to the loop that opened the client. Now the call is refused, with the reason,
+    before anything is sent.
     """
     node = FakeNode(nothing)
     with running_in_thread(node):
-        home = asyncio.new_event_loop()
-        thread = threading.Thread(target=home.run_forever)
+        client_loop = asyncio.new_event_loop()
+        thread = threading.Thread(target=client_loop.run_forever)
         thread.start()
         session = client(node)
 
-        def at_home(work):
-            return asyncio.run_coroutine_threadsafe(work, home).result(20)
+        def run_in_client_loop(work):
+            return asyncio.run_coroutine_threadsafe(work, client_loop).result(20)
 
-        at_home(session.open())
-        at_home(session.put(KEY, b"1"))
+        run_in_client_loop(session.open())
+        run_in_client_loop(session.put(KEY, b"1"))
         calls = (
             lambda: session.put(KEY, b"2"),
             lambda: session.session().get(KEY),
@@ -73,11 +74,11 @@ def test_client_belongs_to_one_event_loop():
         for call in calls:
             with pytest.raises(InvalidRequest, match="open in another event loop"):
                 asyncio.run(call())
-        at_home(session.put(KEY, b"3"))
-        at_home(session.close())
-        home.call_soon_threadsafe(home.stop)
+        run_in_client_loop(session.put(KEY, b"3"))
+        run_in_client_loop(session.close())
+        client_loop.call_soon_threadsafe(client_loop.stop)
         thread.join()
-        home.close()
+        client_loop.close()
         assert [command[3] for command in node.commands] == [b"1", b"3"]
 
 

@@ -1,4 +1,4 @@
-"""Whom a client asks, and what it does when that fails."""
+"""Which node a client sends each request to, and how it handles failures."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def partition(key: bytes, partitions: int) -> int:
     return digest.address_digest(b"0", key)[0] * partitions // 256
 
 
-# Who is asked.
+# Routing.
 
 
 def test_requests_go_straight_to_a_primary():
-    """Found through one seed, from then on nobody else is asked: no hop."""
+    """After discovery through one seed, every request goes to a primary, without an extra hop."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(4)]
@@ -68,7 +68,7 @@ def test_requests_go_straight_to_a_primary():
 
 
 def test_write_goes_to_the_node_that_answered_the_read():
-    """Its name is in the context, wherever that came from (Dynamo 5)."""
+    """The context carries a hint that names this node, whichever client obtained it (Dynamo 5)."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -85,7 +85,7 @@ def test_write_goes_to_the_node_that_answered_the_read():
 
 
 def test_reads_prefer_the_node_that_has_been_fastest():
-    """Each primary is measured once, then the slow ones are left alone."""
+    """Each primary is measured once, and then the slow ones are avoided."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -104,7 +104,7 @@ def test_reads_prefer_the_node_that_has_been_fastest():
 
 
 def test_slow_node_is_tried_again_after_a_while():
-    """What was measured counts half after each refresh of the layout."""
+    """The measured latency is halved at each refresh of the layout."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node, limits=Limits(refresh_interval_ms=1)) as session:
@@ -115,8 +115,8 @@ def test_slow_node_is_tried_again_after_a_while():
     asyncio.run(scenario())
 
 
-def test_node_that_others_call_down_is_asked_last():
-    """Who told the layout sees it so; a client need not find out by waiting."""
+def test_node_that_the_layout_marks_as_down_is_tried_last():
+    """The client trusts the node that sent the layout, and need not wait for a timeout of its own."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -138,8 +138,8 @@ def test_node_that_others_call_down_is_asked_last():
     asyncio.run(scenario())
 
 
-def test_node_without_layouts_has_everything():
-    """One node of a version before clusters."""
+def test_node_without_the_layout_command_serves_all_keys():
+    """It is a single node of a version that predates clusters."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as session:
@@ -154,8 +154,8 @@ def test_node_without_layouts_has_everything():
 # The layout.
 
 
-def test_layout_is_asked_for_again_and_again():
-    """From a random node; the oldest it can be is the interval (Dynamo 6.4)."""
+def test_layout_is_refreshed_periodically():
+    """It is fetched from a random node, and is at most one refresh interval old (Dynamo 6.4)."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -168,8 +168,7 @@ def test_layout_is_asked_for_again_and_again():
     asyncio.run(scenario())
 
 
-def test_surprise_brings_the_new_layout_at_once():
-    """A node that is gone: the next layout is not waited for."""
+def test_node_failure_triggers_an_immediate_layout_refresh():
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -178,7 +177,7 @@ def test_surprise_brings_the_new_layout_at_once():
             async with client(nodes[1], limits=Limits(refresh_interval_ms=3_600_000)) as session:
                 await session.put(KEY, b"x")
                 await nodes[0].stop()
-                # What is written before its end is noticed would be unknown.
+                # A write sent before the client notices the closed connection would have an unknown outcome.
                 await until(lambda: session.statistics().connections == 1)
                 lay_out([nodes[1], nodes[2]], [[1]], version=2, tell=nodes[1:])
                 await session.put(KEY, b"x")
@@ -189,7 +188,7 @@ def test_surprise_brings_the_new_layout_at_once():
     asyncio.run(scenario())
 
 
-def test_older_layout_is_not_taken():
+def test_older_layout_is_ignored():
     """A node may lag behind the one that was asked before."""
 
     async def scenario() -> None:
@@ -223,8 +222,8 @@ def test_only_a_current_layout_changes_the_consistency_mode(version, is_strong):
     asyncio.run(scenario())
 
 
-def test_node_that_left_is_let_go():
-    """Its connections end once nothing is under way on them."""
+def test_connections_to_a_node_that_left_are_closed():
+    """They are closed once they have no request in flight."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
@@ -241,8 +240,8 @@ def test_node_that_left_is_let_go():
     asyncio.run(scenario())
 
 
-def test_nonsense_for_a_layout_is_not_taken():
-    """The other nodes are asked; a client that has one keeps it."""
+def test_invalid_layout_is_ignored():
+    """The client asks the other nodes, and keeps its current layout."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
@@ -262,8 +261,8 @@ def test_nonsense_for_a_layout_is_not_taken():
 # Failures.
 
 
-def test_client_that_finds_nobody_says_so():
-    """Within its time-out, with a reason."""
+def test_open_fails_if_no_node_is_reachable():
+    """It fails within its timeout, and gives the reason."""
 
     async def scenario() -> None:
         gone = FakeNode()
@@ -302,7 +301,7 @@ def test_client_starts_while_its_cluster_starts():
 
 
 def test_read_survives_the_death_of_its_node():
-    """The connection ends without an answer: another node is asked."""
+    """The connection closes without a reply, so the read is retried on another node."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: CUT), FakeNode(lambda _: CUT), FakeNode(nothing)]
@@ -316,14 +315,15 @@ def test_read_survives_the_death_of_its_node():
     asyncio.run(scenario())
 
 
-def test_silent_node_costs_a_read_one_time_out():
-    """SIGSTOP: the connection stays and nothing comes. The next reads go elsewhere at once."""
+def test_silent_node_costs_reads_only_one_timeout():
+    """As after SIGSTOP, the connection stays open but silent. Later reads go elsewhere at once."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
-            # The other node alone tells the layout: the silent one, not measured yet, has the first read.
+            # Only the other node is a seed, so the silent one has no measured latency and gets the first
+            # read.
             async with client(nodes[1]) as session:
                 for number in range(20):
                     await session.get(b"%d" % number)
@@ -332,8 +332,8 @@ def test_silent_node_costs_a_read_one_time_out():
     asyncio.run(scenario())
 
 
-def test_slow_reply_that_keeps_coming_is_waited_for():
-    """A big value takes longer than the patience with a silent node."""
+def test_slow_reply_that_keeps_arriving_does_not_time_out():
+    """A large value may take longer in total than the timeout for a silent node."""
 
     async def scenario() -> None:
         reply = values(context_of(KEY, (1, 1)), b"x" * 100)
@@ -351,7 +351,7 @@ def test_slow_reply_that_keeps_coming_is_waited_for():
 
 
 def test_write_that_was_sent_is_never_sent_again():
-    """The node died with it: it may have been applied, and is reported so."""
+    """The node died after receiving it, so the error says that it may have been applied."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: CUT), FakeNode(lambda _: CUT)]
@@ -371,7 +371,7 @@ def test_write_that_was_sent_is_never_sent_again():
 
 
 def test_write_without_an_answer_is_unknown_at_the_deadline():
-    """A silent node may still do it, much later."""
+    """A silent node may still apply it much later."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
@@ -382,7 +382,7 @@ def test_write_without_an_answer_is_unknown_at_the_deadline():
                     await session.put(KEY, b"x", timeout_ms=500)
                 assert caught.value.maybe_applied is True
                 assert nodes[1].commands == []
-                # Once a node is known to be silent, writes too go elsewhere, until it speaks again.
+                # Once a node is known to be silent, writes also go elsewhere until it responds again.
                 await session.put(b"next", b"x")
                 (pool,) = [
                     pool for pool in session._cluster._pools.values() if pool.address.port == nodes[0].port
@@ -394,7 +394,7 @@ def test_write_without_an_answer_is_unknown_at_the_deadline():
     asyncio.run(scenario())
 
 
-def test_write_to_a_node_that_is_not_there_goes_to_the_next():
+def test_write_to_an_unreachable_node_goes_to_the_next():
     """Nothing was sent, so nothing can have happened."""
 
     async def scenario() -> None:
@@ -413,7 +413,7 @@ def test_write_to_a_node_that_is_not_there_goes_to_the_next():
 
 @pytest.mark.parametrize("refusal", [BUSY, REFUSED, LOADING])
 def test_write_that_was_refused_is_tried_again(refusal):
-    """The node surely did nothing; the next one, or the same one later, may."""
+    """The node has certainly not applied it, so a retry on the next or the same node is safe."""
 
     async def scenario() -> None:
         answers = [refusal, refusal, refusal, NULL]
@@ -429,8 +429,8 @@ def test_write_that_was_refused_is_tried_again(refusal):
 
 
 @pytest.mark.parametrize(("refusal", "kind"), [(BUSY, Overloaded), (REFUSED, Unavailable)])
-def test_refusal_that_lasts_is_reported_as_one(refusal, kind, monkeypatch):
-    """At the deadline: refused, with the node's own reason."""
+def test_persistent_refusal_is_reported_as_not_applied(refusal, kind, monkeypatch):
+    """The error is raised at the deadline, with the node's own reason."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: refusal) as node, client(node) as session:
@@ -442,14 +442,14 @@ def test_refusal_that_lasts_is_reported_as_one(refusal, kind, monkeypatch):
                 await session.put(KEY, b"x", timeout_ms=5000)
             assert caught.value.maybe_applied is False
             assert str(caught.value) in refusal.decode()
-            # With pauses in between: some ten in this time, not thousands.
+            # With backoff there are about ten attempts in this time, not thousands.
             assert 2 <= len(node.commands) <= 20
 
     asyncio.run(scenario())
 
 
-def test_read_that_one_disk_refuses_is_asked_of_the_others():
-    """A rotten record is its node's alone; when all say so, it is the answer."""
+def test_read_of_a_corrupt_record_is_retried_on_the_other_nodes():
+    """Corruption is local to one node. Only if all nodes report it does the read fail."""
 
     async def scenario() -> None:
         corrupt = b"-CORRUPT the stored record of this key cannot be read\r\n"
@@ -468,7 +468,7 @@ def test_read_that_one_disk_refuses_is_asked_of_the_others():
 
 
 def test_one_dead_node_fails_none_of_many_reads():
-    """Only its part of the batch is asked again."""
+    """Only its part of the batch is retried."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -483,8 +483,8 @@ def test_one_dead_node_fails_none_of_many_reads():
     asyncio.run(scenario())
 
 
-def test_death_in_the_middle_of_many_writes_makes_some_unknown():
-    """Those that were sent; the others are done, and none twice."""
+def test_node_death_during_put_many_leaves_some_outcomes_unknown():
+    """The writes in flight are unknown, the others succeed, and none is sent twice."""
 
     async def scenario() -> None:
         nodes = [FakeNode(), FakeNode(nothing)]
@@ -499,14 +499,14 @@ def test_death_in_the_middle_of_many_writes_makes_some_unknown():
                 assert {getattr(error, "maybe_applied", None) for error in failed.values()} == {True}
                 assert len(failed) + len(done) == 100
                 assert len([key for key in keys if partition(key, 2) == 0 and key in done]) == 10
-                taken = [key for node in nodes for key in node.keys]
-                assert len(taken) == len(set(taken))
+                received = [key for node in nodes for key in node.keys]
+                assert len(received) == len(set(received))
 
     asyncio.run(scenario())
 
 
-def test_node_that_starts_is_tried_again():
-    """It knows no bucket but 0 yet; nothing was done."""
+def test_loading_node_is_retried():
+    """While it loads, it knows only bucket 0, and has applied nothing."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
@@ -543,8 +543,8 @@ def test_outage_is_logged_once(caplog):
     ] * 2
 
 
-def test_full_node_is_tried_again():
-    """Its error comes in the place of the greeting, and passes."""
+def test_node_at_its_client_limit_is_retried():
+    """The error arrives instead of the reply to HELLO, and is transient."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
@@ -559,24 +559,25 @@ def test_full_node_is_tried_again():
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_outcomes_are_honest_whatever_happens(seed):
-    """Done: applied once. Refused: never. Unknown: at most once. Reads come through all the same."""
+def test_reported_outcomes_are_correct_under_random_faults(seed):
+    """An acknowledged write is applied once, a refused one never, an unknown one at most once. Reads
+    succeed."""
 
     async def scenario() -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         applied: list[bytes] = []
 
         def script(command: list[bytes]) -> bytes:
-            luck = chance.random()
+            roll = rng.random()
             if command[0] == b"SADIK.GET":
                 context = context_of(command[1], (1, 1))
-                return CUT if luck < 0.05 else BUSY if luck < 0.2 else values(context, command[1])
-            if luck < 0.1:
-                return BUSY if luck < 0.05 else REFUSED
-            if luck < 0.15:
+                return CUT if roll < 0.05 else BUSY if roll < 0.2 else values(context, command[1])
+            if roll < 0.1:
+                return BUSY if roll < 0.05 else REFUSED
+            if roll < 0.15:
                 return CUT
             applied.append(command[1])
-            return CUT if luck < 0.2 else SILENCE if luck < 0.22 else bulk(context_of(command[1], (1, 1)))
+            return CUT if roll < 0.2 else SILENCE if roll < 0.22 else bulk(context_of(command[1], (1, 1)))
 
         nodes = [FakeNode(script) for _ in range(3)]
         done, refused, unknown = [], [], []
@@ -604,11 +605,11 @@ def test_outcomes_are_honest_whatever_happens(seed):
     asyncio.run(scenario())
 
 
-# Limits and life.
+# Closing.
 
 
-def test_closing_ends_calls_and_connections():
-    """What was under way is unavailable, and unknown where it was a write that had left."""
+def test_close_fails_pending_calls_and_closes_connections():
+    """Calls in flight raise ``Unavailable``. A write that was already sent has an unknown outcome."""
 
     async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)

@@ -1,4 +1,4 @@
-"""One connection: how it begins, and what ends it."""
+"""One connection: its handshake, and the errors that close it."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from tests.client.fake_nodes import (
 )
 
 
-def test_secret_and_bucket_go_with_each_connection():
-    """HELLO with the secret, then the bucket; bucket 0 is where connections begin."""
+def test_handshake_sends_the_secret_and_the_bucket():
+    """HELLO carries the secret, and SADIK.USE follows unless the bucket is the default, 0."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
@@ -45,8 +45,8 @@ def test_secret_and_bucket_go_with_each_connection():
 
 
 @pytest.mark.parametrize("refusal", ["NOAUTH wants a password", "WRONGPASS invalid password"])
-def test_wrong_secret_is_the_callers_fault(refusal):
-    """No second try can help."""
+def test_wrong_secret_raises_invalid_request(refusal):
+    """A retry cannot help."""
 
     async def scenario() -> None:
         async with FakeNode() as node:
@@ -60,7 +60,7 @@ def test_wrong_secret_is_the_callers_fault(refusal):
 
 
 def test_reply_beyond_the_limit_ends_the_connection():
-    """Before memory is taken for it."""
+    """The reply is refused before memory is allocated for it."""
 
     async def scenario() -> None:
         node, limits = (
@@ -74,8 +74,8 @@ def test_reply_beyond_the_limit_ends_the_connection():
     asyncio.run(scenario())
 
 
-def test_nonsense_from_a_node_ends_the_connection_only():
-    """A reply that is none, or that nothing was asked for; a write it was the answer to is unknown."""
+def test_invalid_or_unsolicited_reply_closes_only_its_connection():
+    """A write that gets an invalid reply has an unknown outcome."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: b"HTTP/1.1 400 Bad Request\r\n"), FakeNode(nothing)]
@@ -94,14 +94,14 @@ def test_nonsense_from_a_node_ends_the_connection_only():
     asyncio.run(scenario())
 
 
-def test_cancelled_call_leaves_the_connection_to_the_next():
-    """``asyncio.timeout`` around a write: its late answer is not taken for that of the next call."""
+def test_cancelled_call_leaves_the_connection_usable():
+    """After ``asyncio.timeout`` cancels a write, its late reply is not mistaken for that of the next call."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as session:
             await session.put(KEY, b"0")
             node.reads.clear()
-            await session.put(KEY, b"1")  # One more command is read yet.
+            await session.put(KEY, b"1")  # The node still reads one more command.
             for _ in range(3):
                 with pytest.raises(TimeoutError) as caught:
                     async with asyncio.timeout(0.01):
@@ -116,8 +116,8 @@ def test_cancelled_call_leaves_the_connection_to_the_next():
     asyncio.run(scenario())
 
 
-def test_secret_with_a_line_end_is_told_as_such():
-    """``open("secret").read()`` has one, and the node's own file does not count it."""
+def test_error_points_out_trailing_whitespace_in_the_secret():
+    """``open("secret").read()`` keeps the final newline, which the node strips from its own file."""
 
     async def scenario() -> None:
         node = FakeNode(nothing)
@@ -131,29 +131,29 @@ def test_secret_with_a_line_end_is_told_as_such():
     asyncio.run(scenario())
 
 
-def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client opens when the name is known at last, and asked for it once."""
-    answers = threading.Event()
-    asked = []
+def test_dns_lookup_may_outlast_the_connect_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client opens once the name resolves, and starts only one lookup."""
+    dns_responds = threading.Event()
+    lookups = []
 
     def look_up(host: str) -> list[SocketAddress]:
-        asked.append(host)
-        answers.wait(10)
+        lookups.append(host)
+        dns_responds.wait(10)
         return [SocketAddress(socket.AF_INET, ("127.0.0.1", 0))]
 
     monkeypatch.setattr(names, "look_up", look_up)
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
-            there = f"db1.invalid:{node.port}"
+            address = f"db1.invalid:{node.port}"
             with pytest.raises(Unavailable, match=r"db1\.invalid.* DNS lookup timed out"):
-                await Client([there], limits=Limits(connect_timeout_ms=50, timeout_ms=300)).open()
-            session = Client([there], limits=Limits(connect_timeout_ms=50))
-            asked.clear()
+                await Client([address], limits=Limits(connect_timeout_ms=50, timeout_ms=300)).open()
+            session = Client([address], limits=Limits(connect_timeout_ms=50))
+            lookups.clear()
             opening = asyncio.create_task(session.open())
             await until(lambda: session.statistics().refreshes_failed > 2)
-            assert len(asked) == 1
-            answers.set()
+            assert len(lookups) == 1
+            dns_responds.set()
             await opening
             await session.get(KEY)
             await session.close()

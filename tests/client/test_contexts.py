@@ -27,7 +27,7 @@ KEY = b"key"
 entries = st.dictionaries(st.integers(1, 6), st.integers(1, 9), max_size=5)
 
 
-def made(seen: dict[int, int]) -> bytes:
+def context_for(seen: dict[int, int]) -> bytes:
     return context_of(KEY, *sorted(seen.items()))
 
 
@@ -40,11 +40,11 @@ def write(contexts: Contexts, key: bytes, context: bytes) -> None:
 
 
 @given(entries, entries)
-def test_covering_is_what_merging_says(one, other):
+def test_covers_agrees_with_merge(later, earlier):
     """A read includes an earlier one exactly when merging the earlier one into it changes nothing."""
-    left, right = (versions.encode(sorted(it.items()), ()) if it else b"" for it in (one, other))
+    left, right = (versions.encode(sorted(clock.items()), ()) if clock else b"" for clock in (later, earlier))
     includes = versions.merge(left, right) == left
-    assert covers(made(one), seen_by(made(other))) is includes
+    assert covers(context_for(later), seen_by(context_for(earlier))) is includes
 
 
 def test_entries_are_found_with_and_without_a_hint():
@@ -54,21 +54,21 @@ def test_entries_are_found_with_and_without_a_hint():
     assert seen_by(b"") == NOTHING
 
 
-def test_context_of_another_form_proves_nothing():
-    """Nodes may be newer than their clients; reads go on, unchecked."""
-    for strange in (b"!", b"AgAA", b"AQ", context_of(KEY, (1, 2))[:-3], b"AQ" + b"_" * 30):
-        assert covers(strange, Seen({1: 2})) is True
-        assert seen_by(strange) == NOTHING
+def test_context_in_an_unknown_format_is_not_checked():
+    """Nodes may be newer than their clients, so reads continue without the staleness check."""
+    for unknown in (b"!", b"AgAA", b"AQ", context_of(KEY, (1, 2))[:-3], b"AQ" + b"_" * 30):
+        assert covers(unknown, Seen({1: 2})) is True
+        assert seen_by(unknown) == NOTHING
 
 
 def test_empty_context_covers_nothing_that_was_seen():
-    """A replica that knows nothing of a key is as far behind as can be."""
+    """A replica that has no version of the key is behind every read that saw one."""
     assert covers(b"", Seen({1: 1})) is False
     assert covers(b"", NOTHING) is True
 
 
-def test_flushed_events_are_missed_by_nobody():
-    """What was seen is gone for good; what came later is not."""
+def test_context_need_not_cover_flushed_events():
+    """Events up to ``cleared_at`` are gone permanently, but later ones must still be covered."""
     for known in ((), ((1, 9),)):
         context = context_of(KEY, *known, cleared_at=7)
         assert seen_by(context) == Seen(dict(known), 7)
@@ -76,8 +76,8 @@ def test_flushed_events_are_missed_by_nobody():
         assert covers(context, Seen({2: 8})) is False
 
 
-def test_who_has_not_heard_of_a_flush_is_behind():
-    """What it still shows is what others have seen gone."""
+def test_replica_that_has_missed_a_flush_is_stale():
+    """It still returns values that the session knows to be flushed."""
     contexts = Contexts(10)
     read(contexts, KEY, context_of(KEY, cleared_at=7))
     assert covers(context_of(KEY, (1, 5)), contexts.seen(KEY)) is False
@@ -85,45 +85,45 @@ def test_who_has_not_heard_of_a_flush_is_behind():
     assert contexts.seen(KEY) == Seen({1: 9}, 7)
 
 
-def test_full_context_may_lack_the_oldest_only():
-    """Nodes leave out the oldest of more than 64 entries; that is not a stale read. A newer one is."""
-    full = made({actor: 1000 + actor for actor in range(1, 65)})
+def test_full_context_may_lack_only_the_oldest_entries():
+    """Beyond 64 entries, nodes omit the oldest, which is not a stale read. A missing newer entry is."""
+    full = context_for({actor: 1000 + actor for actor in range(1, 65)})
     assert covers(full, Seen({99: 1000})) is True
     assert covers(full, Seen({99: 1002})) is False
     assert covers(full, Seen({5: 1006})) is False
-    assert covers(made({1: 1001}), Seen({99: 1000})) is False
+    assert covers(context_for({1: 1001}), Seen({99: 1000})) is False
 
 
 def test_write_adds_its_own_event_to_what_was_seen():
     """Read your writes: the next read must reach the new context, and what was read before."""
     contexts = Contexts(10)
-    read(contexts, KEY, made({1: 5, 2: 3}))
-    write(contexts, KEY, made({1: 9}))
-    assert contexts.context(KEY) == made({1: 9})
+    read(contexts, KEY, context_for({1: 5, 2: 3}))
+    write(contexts, KEY, context_for({1: 9}))
+    assert contexts.context(KEY) == context_for({1: 9})
     assert contexts.seen(KEY).entries == {1: 9, 2: 3}
 
 
-def test_older_answer_does_not_take_anything_back():
+def test_older_reply_does_not_roll_back_the_context():
     """Two reads of one session may overtake each other."""
     contexts = Contexts(10)
-    read(contexts, KEY, made({1: 5}))
-    read(contexts, KEY, made({1: 4}))
-    assert contexts.context(KEY) == made({1: 5})
+    read(contexts, KEY, context_for({1: 5}))
+    read(contexts, KEY, context_for({1: 4}))
+    assert contexts.context(KEY) == context_for({1: 5})
 
 
-def test_an_overtaken_read_does_not_take_a_flush_back():
+def test_overtaken_read_does_not_undo_a_flush():
     contexts = Contexts(10)
     read(contexts, KEY, flushed := context_of(KEY, cleared_at=7))
-    read(contexts, KEY, made({1: 5}))
+    read(contexts, KEY, context_for({1: 5}))
     assert contexts.context(KEY) == flushed
 
 
-def test_replaced_and_forgotten_keys_start_anew():
-    """Where a session does not compare, or is told not to."""
+def test_replace_and_forget_reset_what_was_seen():
+    """A session uses them if it does not check for staleness, or is asked to forget a key."""
     contexts = Contexts(10)
-    read(contexts, KEY, made({1: 5}))
-    read(contexts, b"other", made({1: 5}))
-    contexts.replace(KEY, Seen({2: 1}), made({2: 1}))
+    read(contexts, KEY, context_for({1: 5}))
+    read(contexts, b"other", context_for({1: 5}))
+    contexts.replace(KEY, Seen({2: 1}), context_for({2: 1}))
     assert contexts.seen(KEY).entries == {2: 1}
     contexts.forget(KEY)
     contexts.forget(b"never seen")
@@ -132,21 +132,20 @@ def test_replaced_and_forgotten_keys_start_anew():
     assert len(contexts) == 0
 
 
-def test_memory_is_bounded_and_keeps_what_is_used():
-    """At the limit the key goes that was not used for the longest."""
+def test_least_recently_used_key_is_evicted_at_the_limit():
     contexts = Contexts(3)
     for number in range(3):
-        read(contexts, b"%d" % number, made({1: 1}))
+        read(contexts, b"%d" % number, context_for({1: 1}))
     assert contexts.context(b"0")
-    read(contexts, b"3", made({1: 1}))
+    read(contexts, b"3", context_for({1: 1}))
     assert [bool(contexts.context(b"%d" % number)) for number in range(4)] == [True, False, True, True]
 
 
-def test_what_was_seen_of_one_key_is_bounded():
-    """Runs of nodes come and go; the newest 64 are compared."""
+def test_entries_per_key_are_bounded():
+    """Restarted nodes keep adding actors, so only the newest 64 are compared."""
     contexts = Contexts(3)
     for actor in range(1, 200):
-        write(contexts, KEY, made({actor: actor}))
+        write(contexts, KEY, context_for({actor: actor}))
     assert contexts.seen(KEY).entries == {actor: actor for actor in range(136, 200)}
 
 
@@ -199,8 +198,8 @@ def test_a_written_value_expires_by_its_own_ttl_or_the_buckets(actor, is_delete,
 
 def test_a_session_recognises_stale_reads_after_it_has_accepted_an_expiry():
     contexts = Contexts(10)
-    for one in (reply({A: 10}, (10, 90)), reply({})):
-        contexts.on_read(KEY, one, contexts.seen(KEY))
+    for read_reply in (reply({A: 10}, (10, 90)), reply({})):
+        contexts.on_read(KEY, read_reply, contexts.seen(KEY))
     assert (contexts.context(KEY), stale_until_ms(reply({}), contexts.seen(KEY), 0)) == (b"", 0)
     assert stale_until_ms(reply({A: 5}, (5, None)), contexts.seen(KEY), 0) == inf
     for ms, is_delete in ((100, False), (110, True)):

@@ -1,4 +1,4 @@
-"""A client at its edges: closed, opened twice, behind a silent node, at another cluster's address."""
+"""Edge cases of the client: closing while connecting, silent nodes, and a node of another cluster."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from tests.client.fake_nodes import (
 )
 
 
-def test_closing_while_a_connection_opens_is_no_acknowledgement():
-    """put_many to several nodes: what was never sent must not look written."""
+def test_close_while_connecting_does_not_acknowledge_unsent_writes():
+    """In a ``put_many`` to several nodes, keys that were never sent must not appear written."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
@@ -45,8 +45,8 @@ def test_closing_while_a_connection_opens_is_no_acknowledgement():
     asyncio.run(scenario())
 
 
-def test_closing_while_a_connection_opens_is_unavailable():
-    """And no cancellation of a task that nobody cancelled."""
+def test_close_while_connecting_raises_unavailable():
+    """The caller must not get a CancelledError, since its task was not cancelled."""
 
     async def scenario() -> None:
         node = FakeNode(nothing)
@@ -69,7 +69,8 @@ LIMITS = Limits(timeout_ms=3_000, attempt_timeout_ms=200, in_flight_max=100)
 
 
 def test_many_reads_survive_a_silent_node():
-    """More of them than may be in flight to it: the other replica answers, as for few."""
+    """The batch exceeds ``in_flight_max`` for the silent node, and the other replica still answers all of
+    it."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
@@ -83,7 +84,7 @@ def test_many_reads_survive_a_silent_node():
 
 
 def test_single_reads_survive_a_silent_node():
-    """Those of many tasks that came in its first moment of silence."""
+    """Many tasks send their reads before the client has noticed that the node is silent."""
 
     async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
@@ -93,20 +94,20 @@ def test_single_reads_survive_a_silent_node():
                 found = await asyncio.gather(
                     *(session.get(b"%d" % number) for number in range(500)), return_exceptions=True
                 )
-                assert [str(one) for one in found if isinstance(one, Exception)] == []
+                assert [str(result) for result in found if isinstance(result, Exception)] == []
 
     asyncio.run(scenario())
 
 
-def test_write_has_the_time_that_its_caller_gives():
-    """A big value on a slow line, a slow disk: the connection is not cut meanwhile."""
+def test_write_may_take_as_long_as_its_own_timeout():
+    """The connection stays open meanwhile, as for a large value on a slow link or disk."""
 
     async def scenario() -> None:
         node = FakeNode(nothing)
         limits = Limits(timeout_ms=500, refresh_interval_ms=10)
         async with node, client(node, limits=limits) as session:
             node.reads.clear()
-            # One more command is read yet.
+            # The node still reads one more command.
             await session.put(b"warm", b"x")
             writing = asyncio.create_task(session.put(b"key", b"x", timeout_ms=10_000))
             late = time.monotonic() + 1.5
@@ -117,8 +118,8 @@ def test_write_has_the_time_that_its_caller_gives():
     asyncio.run(scenario())
 
 
-def test_stale_read_is_told_whoever_was_asked_last():
-    """What the cluster shows comes with the error: a silent node does not take that away."""
+def test_stale_read_is_reported_even_if_the_last_node_tried_is_silent():
+    """The error still carries the stale reply."""
 
     async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
@@ -136,8 +137,8 @@ def test_stale_read_is_told_whoever_was_asked_last():
     asyncio.run(scenario())
 
 
-def test_layout_of_another_cluster_is_not_taken():
-    """Writes would be acknowledged, and be where nobody looks for them."""
+def test_layout_of_another_cluster_is_ignored():
+    """Otherwise the wrong cluster would acknowledge writes, and they would be lost."""
 
     async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
@@ -146,16 +147,20 @@ def test_layout_of_another_cluster_is_not_taken():
             async with client(*nodes, limits=Limits(refresh_interval_ms=10)) as session:
                 await session.put(b"before", b"x")
                 await nodes[2].stop()
-                stranger = FakeNode(nothing)
-                stranger.port = nodes[2].port
-                async with stranger:
-                    # Its own cluster has changed its layout more often.
-                    lay_out([stranger], version=7)
-                    stranger.layout = bulk(stranger.layout.split(b"\r\n")[1][:-1] + b', "cluster_id": "b"}')
-                    asked = stranger.asked
-                    await until(lambda: stranger.asked > asked + 3)
+                foreign_node = FakeNode(nothing)
+                foreign_node.port = nodes[2].port
+                async with foreign_node:
+                    # Its own cluster has a higher layout version.
+                    lay_out([foreign_node], version=7)
+                    foreign_node.layout = bulk(
+                        foreign_node.layout.split(b"\r\n")[1][:-1] + b', "cluster_id": "b"}'
+                    )
+                    layout_requests = foreign_node.asked
+                    await until(lambda: foreign_node.asked > layout_requests + 3)
                     for number in range(20):
                         await session.put(b"%d" % number, b"x")
-                    assert len(stranger.commands) == 0, f"{len(stranger.commands)} of 20 writes are lost"
+                    assert len(foreign_node.commands) == 0, (
+                        f"{len(foreign_node.commands)} of 20 writes are lost"
+                    )
 
     asyncio.run(scenario())

@@ -42,7 +42,7 @@ def test_a_queue_gives_its_jobs_in_order_to_a_plain_loop(address):
         assert list(islice(jobs, 2)) == [b"a", b"b"]
 
 
-def test_a_worker_that_waits_holds_up_no_other_call_of_its_client(address):
+def test_blocked_worker_does_not_delay_other_calls_of_its_client(address):
     async def scenario():
         async with Client([address]) as client:
             jobs, seen = client.queue("jobs"), asyncio.Queue()

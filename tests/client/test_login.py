@@ -1,4 +1,4 @@
-"""A URL that says who logs in, and to which bucket."""
+"""URLs that carry a user, a password and a bucket."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sadik.errors import InvalidRequest
         ("redis://default~caf%C3%A9@db1:7379", "redis://db1:7379", Login(bucket="caf\u00e9".encode())),
     ],
 )
-def test_urls_of_other_clients_are_read_alike(url: str, address: str, login: Login) -> None:
+def test_redis_style_urls_are_parsed(url: str, address: str, login: Login) -> None:
     assert split_login(url) == (address, login)
 
 
@@ -37,7 +37,7 @@ def test_urls_of_other_clients_are_read_alike(url: str, address: str, login: Log
         (["ann:hidden@db1:7379"], {}, "without a user name or password"),
     ],
 )
-def test_what_does_not_fit_together_is_refused(
+def test_invalid_or_conflicting_login_is_refused(
     addresses: list[str], more: dict[str, str], fault: str
 ) -> None:
     """The message shows no password."""
@@ -46,6 +46,6 @@ def test_what_does_not_fit_together_is_refused(
     assert "hidden" not in str(caught.value)
 
 
-def test_addresses_and_arguments_complete_each_other() -> None:
-    """A list of nodes may say it once."""
+def test_logins_of_addresses_and_arguments_are_combined() -> None:
+    """In a list of addresses, it is enough that one of them has the login."""
     assert Login(b"ann").also(Login(secret=b"s")).also(Login(b"ann", None, b"b")) == Login(b"ann", b"s", b"b")

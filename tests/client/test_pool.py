@@ -11,8 +11,8 @@ from sadik.errors import Unavailable
 from tests.client.fake_nodes import CUT, KEY, SILENCE, FakeNode, client, until
 
 
-def test_node_that_closes_every_connection_is_not_stormed():
-    """Each try opens what it needs once, and the pauses between tries grow."""
+def test_reconnects_back_off_if_a_node_closes_every_connection():
+    """Each attempt opens its connections once, and the pauses between attempts grow."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: CUT) as node:
@@ -25,7 +25,7 @@ def test_node_that_closes_every_connection_is_not_stormed():
 
 
 def test_connections_and_requests_in_flight_are_bounded():
-    """Further requests wait their turn; those that wait too long were not sent."""
+    """Further requests are queued, and those that time out in the queue are never sent."""
 
     async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)
@@ -43,7 +43,7 @@ def test_connections_and_requests_in_flight_are_bounded():
 
 
 def test_requests_wait_for_a_node_that_does_not_read():
-    """What a connection holds for it is bounded, whatever many callers want to send."""
+    """A connection's write buffer is bounded, however much the callers want to send."""
 
     async def scenario() -> None:
         node = FakeNode()
@@ -66,8 +66,8 @@ def test_requests_wait_for_a_node_that_does_not_read():
     asyncio.run(scenario())
 
 
-def test_connection_that_stays_silent_is_cut():
-    """Half-open: its node will never answer what is pending, which would fill the pipeline for ever."""
+def test_connection_that_stays_silent_is_closed():
+    """On a half-open connection, pending requests would occupy the pipeline forever."""
 
     async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)

@@ -1,4 +1,4 @@
-"""What a session promises, on three real nodes with quorums that promise nothing (R = W = 1)."""
+"""Session guarantees on three real nodes, with quorums that guarantee nothing (R = W = 1)."""
 
 from __future__ import annotations
 
@@ -33,46 +33,47 @@ def addresses(cluster: Cluster) -> list[str]:
 
 
 def test_session_reads_its_writes_where_quorums_do_not(cluster):
-    """Each read is asked of any primary, at once after the write, while a node comes and goes."""
+    """Each read goes to any primary right after the write, while a node is killed and restarted."""
 
-    async def write_and_read(session: Session, key: str, over: asyncio.Event) -> int:
-        shown = number = 0
-        while not over.is_set():
+    async def write_and_read(session: Session, key: str, stop: asyncio.Event) -> int:
+        verified = number = 0
+        while not stop.is_set():
             number += 1
             value = b"%d" % number
             try:
                 if await session.put(key, value, w=1, timeout_ms=2000) is None:
-                    # A write of unknown outcome has left a sibling: reading it settles that.
+                    # A write with an unknown outcome has left a sibling. After this read, the next write
+                    # replaces it.
                     await session.get(key, r=1, timeout_ms=2000)
                     continue
                 reply = await session.get(key, r=1, timeout_ms=2000)
             except Unavailable:
-                # Unknown, or not to be had now: honest. Less than before, without a word, would not be.
+                # An explicit error is allowed. A silently stale read is not.
                 continue
             assert value in reply.values
-            shown += 1
-        return shown
+            verified += 1
+        return verified
 
     async def scenario() -> None:
         async with Client(addresses(cluster), bucket="weak") as client:
-            over = asyncio.Event()
+            stop = asyncio.Event()
             work = [
-                asyncio.create_task(write_and_read(client.session(), f"k{number}", over))
+                asyncio.create_task(write_and_read(client.session(), f"k{number}", stop))
                 for number in range(10)
             ]
             await asyncio.to_thread(cluster[1].kill)
             await asyncio.to_thread(cluster[1].start)
-            over.set()
-            shown = await asyncio.gather(*work)
-            # Where replicas lag behind for a moment, some reads are repeated: a few in a hundred here.
-            assert min(shown) > 10, client.statistics()
+            stop.set()
+            verified = await asyncio.gather(*work)
+            # While replicas lag briefly, some reads are retried: a few percent here.
+            assert min(verified) > 10, client.statistics()
 
     asyncio.run(scenario())
     cluster.wait_ready()
 
 
-def test_session_is_told_of_a_flush_by_an_answer(cluster):
-    """What it has seen is gone for good: no error after the call's whole time."""
+def test_session_learns_of_a_flush_from_the_reply(cluster):
+    """The values that it has seen are gone permanently, so the read must not time out as stale."""
 
     async def scenario() -> None:
         async with Client(addresses(cluster), bucket="7") as client:
@@ -90,8 +91,8 @@ def test_session_is_told_of_a_flush_by_an_answer(cluster):
     asyncio.run(scenario())
 
 
-def test_stopped_node_holds_up_nobody_but_what_it_was_sent(cluster):
-    """SIGSTOP: reads go elsewhere after one time-out; later writes do not wait for it."""
+def test_paused_node_delays_only_the_requests_sent_to_it(cluster):
+    """After SIGSTOP, reads go elsewhere after one timeout, and later writes do not wait for the node."""
 
     async def scenario() -> None:
         async with Client(addresses(cluster), bucket="stopped") as client:
@@ -101,7 +102,7 @@ def test_stopped_node_holds_up_nobody_but_what_it_was_sent(cluster):
             try:
                 found = await client.get_many(keys)
                 assert {reply.value for reply in found.values()} == {b"before"}
-                # By now the client knows; whether the others do is their matter.
+                # By now the client has detected the pause, whether or not the other nodes have.
                 await client.put_many(dict.fromkeys(keys, b"meanwhile"))
                 found = await client.get_many(keys)
                 assert {reply.value for reply in found.values()} == {b"meanwhile"}
@@ -113,17 +114,19 @@ def test_stopped_node_holds_up_nobody_but_what_it_was_sent(cluster):
 
 
 def test_no_increment_is_lost_or_counted_twice(cluster):
-    """Tasks add to the same counters while a node dies and comes back: each sum is that of the acknowledged
-    increments, and at most those of unknown outcome more.
+    """Tasks increment the same counters while a node is killed and restarted.
+
+    Each total is at least the acknowledged increments, and at most those plus the ones with an unknown
+    outcome.
     """
 
     async def scenario() -> None:
         async with Client(addresses(cluster), bucket="counted") as client:
             done, unknown = Counter[str](), Counter[str]()
-            over = threading.Event()
+            stop = threading.Event()
 
             async def count(key: str) -> None:
-                while not over.is_set():
+                while not stop.is_set():
                     try:
                         await client.counter(key, timeout_ms=5000).add()
                         done[key] += 1
@@ -132,7 +135,7 @@ def test_no_increment_is_lost_or_counted_twice(cluster):
 
             keys = [f"k{number}" for number in range(5)]
             work = [asyncio.create_task(count(key)) for key in keys for _ in range(4)]
-            for change in (cluster[1].kill, cluster[1].start, over.set):
+            for change in (cluster[1].kill, cluster[1].start, stop.set):
                 goal = done.total() + 200
                 await until(lambda goal=goal: done.total() >= goal)
                 await asyncio.to_thread(change)

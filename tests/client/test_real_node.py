@@ -1,4 +1,4 @@
-"""The client against a real node process: what the scripted nodes assume of nodes is true."""
+"""The client against a real node process, which checks the assumptions of the fake nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.deep
 
 MIB = 1 << 20
 PEER = ("--peer", "127.0.0.1:0")
-"""Other tests' nodes may have the default one."""
+"""The nodes of other tests may be using the default peer port."""
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +34,8 @@ def address(node: ClusterNode) -> str:
     return f"127.0.0.1:{node.resp_port}"
 
 
-def test_life_of_a_key(node):
-    """Nothing, a value, another, a delete; each answer's context covers the one before."""
+def test_life_cycle_of_a_key(node):
+    """Absent, written, overwritten, deleted. Each reply's context covers the previous one."""
 
     async def scenario() -> None:
         async with Client([address(node)], bucket="life") as client:
@@ -59,7 +59,7 @@ def test_life_of_a_key(node):
 
 
 def test_concurrent_writers_leave_siblings(node):
-    """And a session that has seen all of them replaces them."""
+    """A session that has seen all of them replaces them."""
 
     async def scenario() -> None:
         async with Client([address(node)], bucket="siblings") as client:
@@ -74,7 +74,7 @@ def test_concurrent_writers_leave_siblings(node):
 
 
 def test_keys_and_values_are_any_bytes(node):
-    """Also those that the protocol itself is made of; and big ones."""
+    """This includes RESP's own delimiters, and large keys and values."""
 
     async def scenario() -> None:
         async with Client([address(node)], bucket=b"\x00\r\n\xff") as client:
@@ -90,7 +90,7 @@ def test_keys_and_values_are_any_bytes(node):
 
 
 def test_many_keys_in_a_pipeline(node):
-    """Some thousands, written, read and replaced by one session, then by tasks side by side."""
+    """One session writes, reads and replaces thousands of keys, and then concurrent tasks read them."""
 
     async def scenario() -> None:
         # On a busy machine the node may be silent for a second, and the client would rightly try again.
@@ -108,8 +108,7 @@ def test_many_keys_in_a_pipeline(node):
     asyncio.run(scenario())
 
 
-def test_refusals_are_raised_as_what_they_are(node):
-    """By a real node's own texts."""
+def test_error_replies_of_a_real_node_map_to_exception_classes(node):
 
     async def scenario() -> None:
         async with Client([address(node)], bucket="refusals") as client:
@@ -166,8 +165,8 @@ def test_values_for_an_unreachable_node_are_freed_without_the_cycle_collector(tm
         node.kill()
 
 
-def test_session_reads_on_after_a_restart(tmp_path):
-    """Connections that ended are replaced; the contexts of before still hold, and nothing is stale."""
+def test_session_continues_after_a_node_restart(tmp_path):
+    """Closed connections are replaced, earlier contexts remain valid, and no read is stale."""
 
     async def scenario() -> None:
         node = lone_node(tmp_path / "data", PEER)
@@ -175,7 +174,7 @@ def test_session_reads_on_after_a_restart(tmp_path):
             await client.put("key", b"before")
             port = node.resp_port
             node.kill()
-            # A write that goes out before the end of the connection is noticed would be unknown.
+            # A write sent before the client notices the closed connection would have an unknown outcome.
             await until(lambda: client.statistics().connections == 0)
             with pytest.raises(Unavailable) as caught:
                 await client.put("key", b"meanwhile", timeout_ms=200)
@@ -192,8 +191,8 @@ def test_session_reads_on_after_a_restart(tmp_path):
     asyncio.run(scenario())
 
 
-def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
-    """SIGSTOP: nothing comes. What happened to the write shows when it goes on."""
+def test_paused_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
+    """After SIGSTOP there is no reply. The outcome of the write is visible once the node resumes."""
 
     async def scenario() -> None:
         node = lone_node(tmp_path / "data", PEER)
@@ -216,8 +215,8 @@ def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
     asyncio.run(scenario())
 
 
-def test_secret_is_shown_to_the_node(tmp_path):
-    """Without the right one nothing opens."""
+def test_client_authenticates_with_the_secret(tmp_path):
+    """Without the right secret, opening the client fails."""
     (tmp_path / "secret").write_text("correct horse battery\n")
     node = lone_node(tmp_path / "data", [*PEER, "--secret-file", str(tmp_path / "secret")])
     try:

@@ -1,4 +1,4 @@
-"""The reply parser: every type, cut anywhere, and bytes that are no replies."""
+"""The reply parser: every RESP type, split at any byte, and invalid input."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sadik.commands.core.values import Unordered, Verbatim
 from sadik.errors import ProtocolError
 from tests.api.resp_harness import decode
 
-ROOM = 1 << 20
+REPLY_BYTES_MAX = 1 << 20
 
 CASES = [
     (b"+OK\r\n", b"OK"),
@@ -39,18 +39,17 @@ CASES = [
 
 
 @pytest.mark.parametrize(("data", "value"), CASES)
-def test_each_type_is_what_it_is_in_python(data, value):
-    """Whole, and byte by byte."""
-    assert Parser(ROOM).feed(data) == [value]
-    parser = Parser(ROOM)
+def test_each_resp_type_is_parsed_to_its_python_value(data, value):
+    """The reply is fed at once, and byte by byte."""
+    assert Parser(REPLY_BYTES_MAX).feed(data) == [value]
+    parser = Parser(REPLY_BYTES_MAX)
     assert [reply for byte in data for reply in parser.feed(bytes((byte,)))] == [value]
 
 
 @given(st.lists(st.sampled_from(CASES), max_size=8), st.lists(st.integers(0, 200), max_size=8))
-def test_replies_do_not_depend_on_how_they_are_cut(cases, cuts):
-    """The network cuts where it likes."""
+def test_parsing_does_not_depend_on_chunk_boundaries(cases, cuts):
     data = b"".join(case[0] for case in cases)
-    parser, found, last = Parser(ROOM), [], 0
+    parser, found, last = Parser(REPLY_BYTES_MAX), [], 0
     for cut in [*sorted(cut for cut in cuts if cut <= len(data)), len(data)]:
         found += parser.feed(data[last:cut])
         last = cut
@@ -58,28 +57,28 @@ def test_replies_do_not_depend_on_how_they_are_cut(cases, cuts):
 
 
 def test_pushes_and_attributes_are_dropped():
-    """Nobody asked for them; they are no answer to a request, nor an item of one."""
+    """They are unsolicited, so they are neither the reply to a request nor an element of one."""
     push, attribute = b">2\r\n+invalidate\r\n*1\r\n+key\r\n", b"|1\r\n+ttl\r\n:3\r\n"
     data = push + attribute + b"*2\r\n" + attribute + b":1\r\n:2\r\n>0\r\n|0\r\n+OK\r\n"
-    assert Parser(ROOM).feed(data) == [[1, 2], b"OK"]
+    assert Parser(REPLY_BYTES_MAX).feed(data) == [[1, 2], b"OK"]
 
 
-def test_what_our_servers_encode_is_read():
+def test_parser_reads_what_the_server_encodes():
     """The two ends of the protocol agree, in both versions."""
-    made = [
-        *(server.encode(one, 3) for one in ([b"context", [b"value", -1]], {"a": 1}, Unordered(["a"]))),
+    encoded = [
+        *(server.encode(value, 3) for value in ([b"context", [b"value", -1]], {"a": 1}, Unordered(["a"]))),
         server.encode(Verbatim("text"), 3),
         server.encode(None, 2),
         server.encode(None, 3),
         server.error("BUSY try\r\nlater"),
     ]
-    found = Parser(ROOM).feed(b"".join(made))
+    found = Parser(REPLY_BYTES_MAX).feed(b"".join(encoded))
     assert found[-1] == ErrorReply("BUSY try  later")
-    assert found[:-1] == [decode(one) for one in made[:-1]]
+    assert found[:-1] == [decode(reply) for reply in encoded[:-1]]
 
 
 def test_error_has_a_code_and_a_message():
-    """The code decides; the message is for people."""
+    """Programs act on the code; the message is for people."""
     error = ErrorReply("BUSY try again later")
     assert (error.code, error.message) == ("BUSY", "try again later")
     assert (ErrorReply("BUSY").code, ErrorReply("BUSY").message) == ("BUSY", "")
@@ -93,30 +92,30 @@ def test_error_has_a_code_and_a_message():
         b":" + b"9" * 401 + b"\r\n",
     ],
 )
-def test_what_is_no_reply_is_an_error(data):
-    """A connection that has lost its place must end, not guess."""
+def test_invalid_reply_is_a_protocol_error(data):
+    """A connection that has lost its framing must be closed, and the parser must not guess."""
     with pytest.raises(ProtocolError):
-        Parser(ROOM).feed(data)
+        Parser(REPLY_BYTES_MAX).feed(data)
 
 
 def test_nesting_is_bounded():
-    """A reply cannot use up the stack or the memory by its heads alone."""
-    assert Parser(ROOM).feed(b"*1\r\n" * DEPTH_MAX + b":1\r\n")
+    """Array headers alone must not exhaust the stack or the memory."""
+    assert Parser(REPLY_BYTES_MAX).feed(b"*1\r\n" * DEPTH_MAX + b":1\r\n")
     with pytest.raises(ProtocolError, match="deep"):
-        Parser(ROOM).feed(b"*1\r\n" * (DEPTH_MAX + 1))
+        Parser(REPLY_BYTES_MAX).feed(b"*1\r\n" * (DEPTH_MAX + 1))
 
 
 def test_line_is_bounded():
-    """Text without an end is not collected for ever."""
-    parser = Parser(ROOM)
+    """A line without a terminator is not buffered indefinitely."""
+    parser = Parser(REPLY_BYTES_MAX)
     assert parser.feed(b"+" + b"x" * (LINE_BYTES_MAX - 1)) == []
     assert parser.feed(b"\r\n") == [b"x" * (LINE_BYTES_MAX - 1)]
     with pytest.raises(ProtocolError, match="line"):
-        Parser(ROOM).feed(b"+" + b"x" * (LINE_BYTES_MAX + 1))
+        Parser(REPLY_BYTES_MAX).feed(b"+" + b"x" * (LINE_BYTES_MAX + 1))
 
 
 def test_reply_is_bounded_before_it_arrives():
-    """A length alone takes no memory; many small items count with what they cost."""
+    """A declared length allocates nothing, and many small elements count with their memory overhead."""
     with pytest.raises(ProtocolError, match="larger than the limit of 1000"):
         Parser(1000).feed(b"$1001\r\n")
     with pytest.raises(ProtocolError, match="larger than the limit of 1000"):

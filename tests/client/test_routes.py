@@ -1,4 +1,4 @@
-"""The layout as a client reads it."""
+"""How a client decodes the layout and routes keys with it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def document(**changes: Any) -> bytes:
 
 
 def test_partition_is_the_top_bits_of_the_digest():
-    """The same rule as the nodes' own; a client that differs would send every request the long way."""
+    """The nodes use the same rule. A client that differed would add a hop to every request."""
     routes = Routes.decode(document())
     rows = [list(routes.primaries(bytes((first, *range(15))))) for first in (0x00, 0x7F, 0x80, 0xFF)]
     assert rows == [[0, 1], [1, 2], [2, 0], [0, 2]]
@@ -45,17 +45,17 @@ def test_partition_is_the_top_bits_of_the_digest():
 
 def test_slots_and_tags_decide_the_partition_where_the_node_says_so():
     """The slot of ``foo`` is 12182, in the third of four partitions."""
-    by_slots, by_tags = (Routes.decode(document(placement=one)) for one in ("slots", "tags"))
+    by_slots, by_tags = (Routes.decode(document(placement=placement)) for placement in ("slots", "tags"))
     for key in (b"foo", *(b"{foo}%d" % number for number in range(20))):
-        place = digest.address_digest(b"0", key)
-        assert list(by_slots.primaries_of(b"0", key, place)) == [2, 0]
-        assert by_tags.primaries_of(b"0", key, place) == by_tags.primaries(
+        key_digest = digest.address_digest(b"0", key)
+        assert list(by_slots.primaries_of(b"0", key, key_digest)) == [2, 0]
+        assert by_tags.primaries_of(b"0", key, key_digest) == by_tags.primaries(
             digest.address_digest(b"0", b"foo")
         )
 
 
 def test_clients_and_nodes_agree_on_every_key():
-    """Routes of a real layout's document against the nodes' view of it."""
+    """Routes decoded from a real layout document match the nodes' own view of it."""
     nodes = tuple(LayoutNode(name) for name in ("amber", "birch", "cedar", "dune"))
     rows = np.array([[(p + i) % 4 for i in range(3)] for p in range(64)], np.uint16)
     layout = Layout(5, 64, 3, nodes, rows)
@@ -69,22 +69,22 @@ def test_clients_and_nodes_agree_on_every_key():
         assert list(routes.primaries(name)) == rows[view.partition_of(name)].tolist()
 
 
-def test_places_say_where_and_whether():
-    """An address that is missing or unusable is None: the node is reached through the others."""
+def test_nodes_have_an_address_and_an_up_flag():
+    """A missing or unusable address is None, and the node is then reached through the others."""
     routes = Routes.decode(document())
-    assert [place.address for place in routes.nodes] == [
+    assert [node.address for node in routes.nodes] == [
         Address("127.0.0.1", 7379),
         Address("::1", 7389),
         None,
     ]
-    assert [place.up for place in routes.nodes] == [True, False, True]
+    assert [node.up for node in routes.nodes] == [True, False, True]
     nodes = [{"node": "a", "resp": text} for text in ("", "nonsense", "127.0.0.1:0", "127.0.0.1:99999")]
-    strange = Routes.decode(document(nodes=nodes))
-    assert [place.address for place in strange.nodes] == [None] * 4
+    unusable = Routes.decode(document(nodes=nodes))
+    assert [node.address for node in unusable.nodes] == [None] * 4
 
 
 def test_cluster_without_nodes_has_no_primaries():
-    """A node that has not heard of its layout yet."""
+    """A node reports this before it has received a layout."""
     routes = Routes.decode(document(version=0, nodes=[], width=0, assignment=""))
     assert list(routes.primaries(bytes(16))) == []
 
@@ -96,8 +96,8 @@ def test_one_partition_takes_every_key():
     assert list(routes.primaries(b"\xff" * 16)) == [2]
 
 
-def test_hint_is_that_of_the_nodes():
-    """A context names the node that answered by this number."""
+def test_client_and_nodes_compute_the_same_node_hint():
+    """A context uses this number to name the node that answered."""
     assert node_hint("amber") == node_hint_of_nodes("amber")
 
 
@@ -116,21 +116,20 @@ def test_hint_is_that_of_the_nodes():
         {"version": "3"},
     ],
 )
-def test_what_is_no_layout_is_an_error(changes):
-    """A client keeps what it has then."""
+def test_invalid_layout_is_a_protocol_error(changes):
+    """The client then keeps its current layout."""
     with pytest.raises(ProtocolError):
         Routes.decode(document(**changes))
 
 
 @pytest.mark.parametrize("answer", [None, 1, b"", b"{", b"[]", {b"a": 1}])
-def test_what_is_no_document_is_an_error(answer):
-    """Not even JSON."""
+def test_reply_that_is_not_a_json_object_is_a_protocol_error(answer):
     with pytest.raises(ProtocolError):
         Routes.decode(answer)
 
 
-def test_client_without_the_clusters_hash_knows_no_replicas_and_says_so_once(caplog):
-    """It asks any node then."""
+def test_unknown_hash_function_disables_routing_and_is_logged_once(caplog):
+    """The client then sends requests to any node."""
     for _ in range(2):
         routes = Routes.decode(document(hash="elsewhere-128@01234567"))
         assert not routes.primaries_of(b"b", b"k", digest.address_digest(b"b", b"k"))

@@ -1,4 +1,4 @@
-"""What a session's calls send and give: contexts carried along, siblings, options, failures by key."""
+"""What a session sends and returns: contexts, siblings, options, and per-key failures."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.client.fake_nodes import (
 
 
 def test_read_gives_all_siblings_and_their_context():
-    """Newest first; the newest is the value."""
+    """Siblings are ordered newest first, and ``value`` is the newest."""
 
     async def scenario() -> None:
         context = context_of(KEY, (1, 5))
@@ -40,7 +40,7 @@ def test_read_gives_all_siblings_and_their_context():
 
 
 def test_key_without_a_value_has_none_and_its_context():
-    """The context of a tombstone still comes; -1 is never."""
+    """A tombstone still has a context. An expiry of -1 means that the value never expires."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: values(context_of(KEY, (1, 5)))) as node, client(node) as reader:
@@ -52,8 +52,9 @@ def test_key_without_a_value_has_none_and_its_context():
     asyncio.run(scenario())
 
 
-def test_write_hands_back_what_the_session_saw_last():
-    """A read's context, then the write's own: each write replaces exactly what came before."""
+def test_write_sends_the_latest_context_of_the_session():
+    """It sends a read's context and then the previous write's, so each write replaces exactly its
+    predecessor."""
 
     async def scenario() -> None:
         read, written = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
@@ -76,8 +77,8 @@ def test_write_hands_back_what_the_session_saw_last():
     asyncio.run(scenario())
 
 
-def test_context_given_is_the_context_sent():
-    """Even the empty one, which replaces nothing."""
+def test_explicit_context_overrides_that_of_the_session():
+    """This includes the empty context, which replaces nothing."""
 
     async def scenario() -> None:
         own = context_of(KEY, (9, 9))
@@ -93,7 +94,8 @@ def test_context_given_is_the_context_sent():
 
 
 def test_write_that_left_siblings_keeps_the_context_of_the_read():
-    """Null says that values are there which nobody here has seen: nothing may cover them."""
+    """A null reply means that there are siblings the session has not seen, and its context must not cover
+    them."""
 
     async def scenario() -> None:
         read = context_of(KEY, (1, 5))
@@ -107,7 +109,7 @@ def test_write_that_left_siblings_keeps_the_context_of_the_read():
     asyncio.run(scenario())
 
 
-def test_sessions_of_a_client_know_nothing_of_each_other():
+def test_sessions_of_a_client_share_no_contexts():
     """Two users of one program: neither's write may cover what only the other has read."""
 
     async def scenario() -> None:
@@ -126,8 +128,8 @@ def test_sessions_of_a_client_know_nothing_of_each_other():
     asyncio.run(scenario())
 
 
-def test_stale_read_is_tried_elsewhere():
-    """A replica behind what the session has written is not shown; another one has it."""
+def test_stale_read_is_retried_on_another_node():
+    """The reply of a replica that lacks the session's own write is discarded."""
 
     async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
@@ -140,14 +142,14 @@ def test_stale_read_is_tried_elsewhere():
                 for _ in range(5):
                     assert (await session.get(KEY)).value == b"new"
                 assert session.statistics().stale == 5
-                # Who has seen nothing misses nothing.
+                # A new session has seen nothing, so no reply is stale for it.
                 assert (await session.session().get(KEY)).value == b"old"
 
     asyncio.run(scenario())
 
 
-def test_read_that_stays_stale_says_so():
-    """Never silently less than before. The reply is there for who wants it, and forgetting accepts it."""
+def test_read_that_stays_stale_raises_stale_read():
+    """Stale data is never returned silently. The error carries the reply, and ``forget`` accepts it."""
 
     async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 5), (2, 1))
@@ -171,7 +173,7 @@ def test_read_that_stays_stale_says_so():
     asyncio.run(scenario())
 
 
-def test_session_that_is_not_monotonic_shows_what_comes():
+def test_non_monotonic_session_accepts_stale_reads():
     """Some programs would rather see something old than an error. Each session decides for itself."""
 
     async def scenario() -> None:
@@ -197,7 +199,7 @@ def test_session_that_is_not_monotonic_shows_what_comes():
 
 
 def test_session_remembers_a_bounded_number_of_keys():
-    """Of the key that was not used for the longest it hands nothing back any more."""
+    """The context of the least recently used key is evicted."""
 
     async def scenario() -> None:
         async with FakeNode(lambda command: bulk(context_of(command[1], (1, 5)))) as node:
@@ -209,8 +211,9 @@ def test_session_remembers_a_bounded_number_of_keys():
     asyncio.run(scenario())
 
 
-def test_node_alone_cannot_be_stale():
-    """It forgets what its former runs' contexts named, and there is nobody it could be behind."""
+def test_reads_of_a_single_node_are_never_stale():
+    """After a restart it drops the actors of its earlier runs, and there is no other replica to lag
+    behind."""
 
     async def scenario() -> None:
         async with FakeNode(lambda _: values(context_of(KEY, (1, 5)), b"old")) as node:
@@ -226,8 +229,8 @@ def test_node_alone_cannot_be_stale():
     asyncio.run(scenario())
 
 
-def test_many_keys_go_in_pipelines_and_come_back_in_order():
-    """Keys as they were given, each once; a thousand on a few connections."""
+def test_many_keys_are_pipelined_and_returned_in_order():
+    """Keys are returned as given, without duplicates. A thousand of them share a few connections."""
 
     async def scenario() -> None:
         def script(command: list[bytes]) -> bytes:
@@ -250,8 +253,8 @@ def test_many_keys_go_in_pipelines_and_come_back_in_order():
     asyncio.run(scenario())
 
 
-def test_failures_of_many_are_told_by_key():
-    """Nothing is overlooked: what was done, what was refused, and what nobody knows."""
+def test_batch_failures_are_reported_per_key():
+    """The error lists which writes were applied, which were refused, and which have an unknown outcome."""
 
     async def scenario() -> None:
         def script(command: list[bytes]) -> bytes:
@@ -277,8 +280,8 @@ def test_failures_of_many_are_told_by_key():
     asyncio.run(scenario())
 
 
-def test_a_read_beyond_a_limit_is_not_tried_elsewhere():
-    """The limit is that of all nodes; the error says how long to wait."""
+def test_throttled_request_is_not_retried_on_another_node():
+    """The limit applies to the whole cluster, and the error says how long to wait."""
 
     async def scenario() -> None:
         reply = b"-THROTTLED user 'ann' may make 5 requests per second; try again in 170 ms\r\n"
@@ -292,7 +295,7 @@ def test_a_read_beyond_a_limit_is_not_tried_elsewhere():
     asyncio.run(scenario())
 
 
-def test_what_can_never_succeed_is_refused_before_it_is_sent():
+def test_invalid_arguments_are_refused_before_anything_is_sent():
     """Keys, values, options and contexts out of range."""
 
     async def scenario() -> None:
@@ -318,8 +321,8 @@ def test_what_can_never_succeed_is_refused_before_it_is_sent():
     asyncio.run(scenario())
 
 
-def test_cancelled_call_leaves_the_connection_in_order():
-    """Its reply comes later, and is nobody else's."""
+def test_cancelled_call_leaves_the_connection_in_sync():
+    """Its reply arrives later, and must not be given to another call."""
 
     async def scenario() -> None:
         def reply(key: bytes) -> bytes:
@@ -339,10 +342,9 @@ def test_cancelled_call_leaves_the_connection_in_order():
     asyncio.run(scenario())
 
 
-def test_nothing_is_taken_for_a_value_or_a_list_that_is_none():
-    """Cause: None, by which a session deletes, was taken as a value; a text as a list of its letters. Cure:
-    both are refused before anything is sent.
-    """
+def test_none_as_a_value_and_a_string_as_a_key_list_are_refused():
+    """Regression: None, which internally means a delete, was accepted as a value, and a string as a list of
+    its characters. Now both are refused before anything is sent."""
 
     async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as writer:
@@ -366,8 +368,7 @@ def test_nothing_is_taken_for_a_value_or_a_list_that_is_none():
     asyncio.run(scenario())
 
 
-def test_many_deletes_hand_back_what_was_seen_of_each():
-    """As single ones do."""
+def test_delete_many_sends_the_context_of_each_key():
 
     async def scenario() -> None:
         own = context_of(b"b", (1, 7))

@@ -1,4 +1,4 @@
-"""The waiting face: the same calls, from any thread."""
+"""The blocking client: the same calls as the async one, from any thread."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.client.fake_nodes import (
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 
-def test_both_faces_have_the_same_calls():
-    """Names, parameters and defaults: who knows one knows the other."""
-    for waiting, plain in ((SyncSession, Session), (SyncClient, Client)):
-        for name, method in inspect.getmembers(plain, inspect.isfunction):
+def test_blocking_and_async_clients_have_the_same_methods():
+    """Their names, parameters and defaults match."""
+    for sync_class, async_class in ((SyncSession, Session), (SyncClient, Client)):
+        for name, method in inspect.getmembers(async_class, inspect.isfunction):
             if not name.startswith("_"):
-                own = inspect.signature(getattr(waiting, name)).parameters
+                own = inspect.signature(getattr(sync_class, name)).parameters
                 assert list(own.values()) == list(inspect.signature(method).parameters.values()), name
     assert set(inspect.signature(Client).parameters) - set(inspect.signature(SyncClient).parameters) == {
         "entropy"
@@ -37,7 +37,7 @@ def test_both_faces_have_the_same_calls():
 
 
 def test_calls_wait_for_their_answers():
-    """Each of them once, through a session of its own too."""
+    """Each method is called once, and one also through a separate session."""
     node = FakeNode(answer_by_key)
     with running_in_thread(node), SyncClient([node.address]) as client:
         context = context_of(b"key", (1, 5))
@@ -58,7 +58,7 @@ def test_calls_wait_for_their_answers():
 
 
 def test_threads_share_a_client():
-    """Their calls run side by side."""
+    """Their calls run concurrently."""
     node = FakeNode(answer_by_key)
     with running_in_thread(node), SyncClient([node.address]) as client, ThreadPoolExecutor(8) as threads:
         found = list(threads.map(lambda number: client.session().get(f"k{number}").value, range(200)))
@@ -66,7 +66,7 @@ def test_threads_share_a_client():
 
 
 def test_closing_ends_the_calls_of_other_threads():
-    """They are unavailable, and the thread of the loop is gone."""
+    """The calls raise ``Unavailable``, and the event loop's thread exits."""
     before = set(threading.enumerate())
     node = FakeNode(lambda _: SILENCE)
     with running_in_thread(node) as wait_for, ThreadPoolExecutor(1) as threads:
@@ -83,8 +83,8 @@ def test_closing_ends_the_calls_of_other_threads():
         client.close()
 
 
-def test_client_pulls_in_no_server():
-    """It is a library of its own."""
+def test_client_imports_no_server_code():
+    """It is a standalone library."""
     code = "from sadik.client import Client, SyncClient\nimport sys\nprint('\\n'.join(sys.modules))"
     result = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60, check=True

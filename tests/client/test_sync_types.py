@@ -1,4 +1,4 @@
-"""Types for programs without an event loop: used as Python's own, with the calls of the others."""
+"""The blocking data types: they support Python's container syntax, and have the methods of the async ones."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from tests.api.resp_node import node_in_thread
 
 
 @pytest.fixture
-def waiting() -> Iterator[SyncClient]:
+def sync_client() -> Iterator[SyncClient]:
     with node_in_thread() as address, SyncClient([address]) as client:
         yield client
 
 
-def test_waiting_types_are_used_like_python_s_own(waiting):
+def test_blocking_types_support_python_container_syntax(sync_client):
     """``in``, ``len``, ``for`` and ``[]``."""
-    fruit, ann, board = waiting.set("w1"), waiting.map("w2"), waiting.sorted_set("w3")
+    fruit, ann, board = sync_client.set("w1"), sync_client.map("w2"), sync_client.sorted_set("w3")
     fruit.add("apple", "pear")
     assert "apple" in fruit
     assert "fig" not in fruit
@@ -35,19 +35,19 @@ def test_waiting_types_are_used_like_python_s_own(waiting):
         del ann["age"]
     board.add({"ann": 2, "bob": 1})
     assert ("ann" in board, len(board), board.range(0, 1)) == (True, 2, [(b"bob", 1.0)])
-    assert waiting.counter("w4").add(5) == waiting.session().counter("w4").value() == 5
+    assert sync_client.counter("w4").add(5) == sync_client.session().counter("w4").value() == 5
 
 
-def test_both_faces_have_the_same_types():
+def test_blocking_and_async_types_have_the_same_methods():
     """Names, parameters, and what help() shows."""
     for name in ("Counter", "Set", "Map", "SortedSet", "List", "Queue"):
-        plain, waiting = (
+        async_class, sync_client = (
             getattr(lists if name in vars(lists) else types, name),
             getattr(sync_types, f"Sync{name}"),
         )
-        for call, method in inspect.getmembers(plain, inspect.isfunction):
+        for call, method in inspect.getmembers(async_class, inspect.isfunction):
             if call.startswith("_") or call in ("items", "pages"):
                 continue
-            own = getattr(waiting, call)
+            own = getattr(sync_client, call)
             assert inspect.signature(own) == inspect.signature(method), (name, call)
             assert own.__doc__ == method.__doc__

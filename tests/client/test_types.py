@@ -51,8 +51,8 @@ def test_counter_adds_up(address):
     asyncio.run(scenario())
 
 
-def test_counter_goes_on_from_a_plain_value(address):
-    """As with Redis; text is no number."""
+def test_counter_continues_from_a_string_value(address):
+    """As in Redis, a value that is not a number is refused."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -69,7 +69,7 @@ def test_counter_goes_on_from_a_plain_value(address):
 
 
 def test_set_of_members(address):
-    """Adds, removes and questions, one and many."""
+    """Adds, removals and membership queries, for one and for many members."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -93,23 +93,22 @@ def test_set_of_members(address):
     asyncio.run(scenario())
 
 
-def test_sets_are_combined(address):
-    """With any number of others."""
+def test_union_intersection_and_difference_of_several_sets(address):
 
     async def scenario() -> None:
         async with Client([address]) as client:
             for key, members in (("abc", "abc"), ("bcd", "bcd"), ("ce", "ce")):
                 await client.set(key).add(*members)
-            one = client.set("abc")
-            assert await one.union("bcd", "ce") == {b"a", b"b", b"c", b"d", b"e"}
-            assert await one.intersection("bcd", "ce") == {b"c"}
-            assert await one.difference("bcd", "none") == {b"a"}
+            first = client.set("abc")
+            assert await first.union("bcd", "ce") == {b"a", b"b", b"c", b"d", b"e"}
+            assert await first.intersection("bcd", "ce") == {b"c"}
+            assert await first.difference("bcd", "none") == {b"a"}
 
     asyncio.run(scenario())
 
 
-def test_collections_are_walked_in_pages(address):
-    """All members and all fields, each at least once."""
+def test_collections_are_iterated_in_pages(address):
+    """Every member and every field is returned at least once."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -125,7 +124,7 @@ def test_collections_are_walked_in_pages(address):
 
 
 def test_map_of_fields(address):
-    """Values, numbers in fields, one and many."""
+    """Values and numeric fields, individually and in batches."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -183,7 +182,7 @@ def test_sorted_set_has_an_order(address):
 
 
 def test_sorted_set_changes_on_a_condition(address):
-    """A high score, a low one, members that are new or known; and removes of a range."""
+    """``only`` may be higher, lower, new or known. Range removals are covered too."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -205,7 +204,7 @@ def test_sorted_set_changes_on_a_condition(address):
 
 
 def test_any_type_expires(address):
-    """The whole key, and only if it is there."""
+    """The TTL applies to the whole key, and only to one that exists."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -236,7 +235,7 @@ def test_any_type_expires(address):
 
 
 def test_another_type_is_refused(address):
-    """By every kind of call; what is there stays."""
+    """Every kind of call is refused, and the stored value is unchanged."""
 
     async def scenario() -> None:
         async with Client([address]) as client:
@@ -255,37 +254,37 @@ def test_another_type_is_refused(address):
     asyncio.run(scenario())
 
 
-def test_change_that_was_not_answered_is_unknown_and_not_repeated():
-    """An increment would count twice; a question may be asked again."""
+def test_unanswered_update_is_unknown_and_not_retried():
+    """An increment would count twice, whereas a read is safe to retry."""
 
     async def scenario() -> None:
-        async with FakeNode(lambda command: CUT) as node, client(node) as asking:
+        async with FakeNode(lambda command: CUT) as node, client(node) as session:
             with pytest.raises(Unavailable, match="may have been applied") as caught:
-                await asking.counter("hits").add()
+                await session.counter("hits").add()
             assert caught.value.maybe_applied
             assert node.commands == [[b"INCRBY", b"hits", b"1"]]
             with pytest.raises(Unavailable) as caught:
-                await asking.counter("hits", timeout_ms=100).value()
+                await session.counter("hits", timeout_ms=100).value()
             assert not caught.value.maybe_applied
             assert len(node.commands) > 2
 
     asyncio.run(scenario())
 
 
-def test_answers_of_another_form_are_errors():
-    """So is an element that no node would read; nothing is sent then."""
+def test_reply_of_the_wrong_type_is_a_protocol_error():
+    """An oversized element or an invalid timeout is refused before anything is sent."""
 
     async def scenario() -> None:
-        async with FakeNode() as node, client(node, limits=Limits(value_bytes_max=5)) as asking:
+        async with FakeNode() as node, client(node, limits=Limits(value_bytes_max=5)) as session:
             with pytest.raises(ProtocolError, match="may have been applied"):
-                await asking.counter("hits").add()
+                await session.counter("hits").add()
             with pytest.raises(ProtocolError, match="invalid reply to the command"):
-                await asking.set("s").value()
+                await session.set("s").value()
             sent = len(node.commands)
             with pytest.raises(LimitReached):
-                await asking.map("m").set("field", "longer")
+                await session.map("m").set("field", "longer")
             with pytest.raises(InvalidRequest, match="timeout_ms"):
-                await asking.map("m", timeout_ms=0).get("field")
+                await session.map("m", timeout_ms=0).get("field")
             assert len(node.commands) == sent
 
     asyncio.run(scenario())

@@ -1,4 +1,5 @@
-"""The client in an exact bucket: updates, conditions, and reads that need no comparison."""
+"""The client in a strongly consistent bucket: updates, conditional writes, and reads without a staleness
+check."""
 
 from __future__ import annotations
 
@@ -13,27 +14,27 @@ OLD, NEW = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
 CHANGED = b"-CONDITION the value has changed; nothing was done\r\n"
 
 
-def run(story, *answers, is_strong=True):
-    """Run a story against two nodes that give these answers, the last one for ever. Returns the commands."""
-    left, commands = list(answers), []
+def run(scenario, *answers, is_strong=True):
+    """Run a scenario against two nodes that send these replies, repeating the last. Return the commands."""
+    remaining, commands = list(answers), []
 
     def script(command):
         commands.append(command)
-        answer = left.pop(0) if len(left) > 1 else left[0]
+        answer = remaining.pop(0) if len(remaining) > 1 else remaining[0]
         return answer(command) if callable(answer) else answer
 
-    async def whole():
+    async def main():
         nodes = FakeNode(script), FakeNode(script)
         async with fakes(*nodes):
             lay_out(nodes, is_strong=is_strong)
             async with client(*nodes) as opened:
-                await story(opened, nodes)
+                await scenario(opened, nodes)
 
-    asyncio.run(whole())
+    asyncio.run(main())
     return commands
 
 
-def test_update_begins_again_with_what_it_finds():
+def test_update_retries_with_the_current_value_if_its_condition_fails():
     async def scenario(opened, nodes):
         assert await opened.update(KEY, lambda old: (old or b"") + b"!", ttl_ms=9) == b"b!"
         assert nodes[1].commands == []
@@ -77,7 +78,7 @@ def test_refused_write_is_sent_again_with_its_condition():
     assert first == second
 
 
-def test_update_gives_up_in_time_with_a_known_outcome():
+def test_update_times_out_with_a_known_outcome():
     async def slow(old):
         loop = asyncio.get_running_loop()
         over = loop.create_future()
@@ -122,8 +123,8 @@ def test_only_unchanged_takes_the_context_of_the_session():
 
 
 @pytest.mark.parametrize("knows", [True, False])
-def test_key_that_has_left_no_context_is_no_stale_read(knows):
-    """The client may have opened before the bucket became exact."""
+def test_deleted_key_without_a_context_is_not_a_stale_read(knows):
+    """The client may have opened before the bucket became strongly consistent."""
 
     async def scenario(opened, nodes):
         lay_out(nodes, is_strong=True)
@@ -134,7 +135,7 @@ def test_key_that_has_left_no_context_is_no_stale_read(knows):
     run(scenario, values(OLD, b"a"), values(b""), is_strong=knows)
 
 
-def test_fast_read_that_shows_less_is_repeated_as_an_exact_one():
+def test_stale_fast_read_is_repeated_as_a_linearizable_one():
     async def scenario(opened, nodes):
         assert (await opened.get(KEY, r=1)).value == b"b"
         assert (await opened.get(KEY, r=1)).value is None

@@ -1,4 +1,5 @@
-"""An event loop in a thread: it begins and ends with its client, and outlives no fork."""
+"""The event loop thread of ``SyncClient``: it starts and stops with its client, and does not survive a
+fork."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from tests.client.fake_nodes import FakeNode, answer_by_key, nothing, running_in
 
 
 def test_client_opens_once_and_may_open_again():
-    """A second opening while it is open would lose the first one's thread."""
+    """A second ``open`` while the client is open would leak the first thread."""
     node = FakeNode(answer_by_key)
     with running_in_thread(node):
         client = SyncClient([node.address])
@@ -30,12 +31,13 @@ def test_client_opens_once_and_may_open_again():
 
 
 def test_copy_of_a_client_in_a_forked_process_does_not_hang():
-    """The thread of its loop is not there: a call would wait for ever, and so would the end of ``with``."""
+    """The child has no event loop thread, so a call would wait forever, and so would leaving ``with``."""
     node = FakeNode(answer_by_key)
     with running_in_thread(node), SyncClient([node.address]) as client:
         process = os.fork()
         if not process:
-            # The one of the tests' own time limit would go on with the whole run, twice.
+            # With the inherited SIGALRM handler of the test timeout, the child would continue the whole test
+            # run.
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             signal.alarm(20)
             refused = 0
@@ -50,33 +52,36 @@ def test_copy_of_a_client_in_a_forked_process_does_not_hang():
         assert client.get("key").value == b"value of key"
 
 
-def test_failed_opening_leaves_no_thread():
-    """Nobody would end it."""
+def test_failed_open_leaks_no_thread():
     before = set(threading.enumerate())
     node = FakeNode(answer_by_key)
     with running_in_thread(node):
         pass
     with pytest.raises(Unavailable):
         SyncClient([node.address], limits=Limits(timeout_ms=50)).open()
-    assert [one.name for one in set(threading.enumerate()) - before if one.name == "sadik-client"] == []
+    assert [
+        thread.name for thread in set(threading.enumerate()) - before if thread.name == "sadik-client"
+    ] == []
 
 
-def test_threads_that_open_at_once_leave_no_thread():
-    """One of them is refused; after closing, no loop runs on."""
+def test_concurrent_opens_leak_no_thread():
+    """One of them is refused, and no event loop keeps running after the close."""
     before = set(threading.enumerate())
     node = FakeNode(nothing)
     with running_in_thread(node), ThreadPoolExecutor(2) as threads:
         for _ in range(100):
-            waiting = SyncClient([node.address])
+            client = SyncClient([node.address])
             barrier = threading.Barrier(2)
 
-            def open_it(waiting: SyncClient = waiting, barrier: threading.Barrier = barrier) -> None:
+            def open_it(client: SyncClient = client, barrier: threading.Barrier = barrier) -> None:
                 barrier.wait()
                 with suppress(InvalidRequest):
-                    waiting.open()
+                    client.open()
 
             for done in [threads.submit(open_it) for _ in range(2)]:
                 done.result(20)
-            waiting.close()
-        left = [one.name for one in set(threading.enumerate()) - before if one.name == "sadik-client"]
+            client.close()
+        left = [
+            thread.name for thread in set(threading.enumerate()) - before if thread.name == "sadik-client"
+        ]
         assert left == []

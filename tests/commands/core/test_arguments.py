@@ -12,8 +12,8 @@ from tests.api.resp_harness import Harness
 @pytest.mark.parametrize(
     "words", [("EXPIRE", "k", 1), ("CLIENT", "KILL", "USER"), ("CLIENT", "SETNAME"), ("HELLO", 3, "SETNAME")]
 )
-def test_long_arguments_do_not_hold_up_the_others(sadik: Harness, words: tuple[str | int, ...]) -> None:
-    """A wrong argument of 64 MiB, looked at one character after another, would stop the node for a minute."""
+def test_long_arguments_do_not_block_the_node(sadik: Harness, words: tuple[str | int, ...]) -> None:
+    """Scanning an invalid argument of 64 MiB character by character would block the node for a minute."""
     started_s = time.process_time()
     sadik(*words, b"x" * (2 << 20))
     sadik(*words, b"\xff" * (2 << 20))

@@ -1,4 +1,4 @@
-"""Commands and their rows: any input has one reply."""
+"""Command dispatch: any input gets exactly one reply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Containers, such as CONFIG, list what they have."""
+"""Container commands, such as CONFIG, list their subcommands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors of writes say what is certain: not applied, or unknown."""
+"""The error reply to a write says whether it was not applied, or has an unknown outcome."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Failure
 from sadik.errors import QuorumMissed, StorageFailed, Unavailable, WrongType
 
-REFUSED, OPEN = (
+REFUSED, MAYBE_APPLIED = (
     Failure("UNAVAILABLE nobody is there"),
     Failure("UNAVAILABLE silence; it may have been applied"),
 )
 
 
-def test_error_of_a_command_is_given_as_it_is() -> None:
-    """Clients know Redis' own texts."""
+def test_command_error_is_passed_on_verbatim() -> None:
+    """Clients match the error texts of Redis."""
     assert refusal(CommandError("ERR syntax error")) == Failure("ERR syntax error")
     assert refusal(WrongType()).code == "WRONGTYPE"
 
 
-def test_unknown_outcome_is_told_once() -> None:
+def test_unknown_outcome_is_mentioned_exactly_once() -> None:
     for failure in (
         StorageFailed("a sync failed", maybe_applied=True),
         Unavailable("gone; it may have been applied", maybe_applied=True),
@@ -31,23 +31,23 @@ def test_unknown_outcome_is_told_once() -> None:
 
 
 def test_missed_quorum_names_who_did_not_answer() -> None:
-    """Before the outcome, which stays the last word."""
+    """The nodes come before the outcome, which stays at the end of the message."""
     missed = QuorumMissed(
         "1 of 2 answered; nothing was done", required=2, received=1, reasons=(("n2", "down"),)
     )
     assert refusal(missed) == Failure("UNAVAILABLE 1 of 2 answered (n2: down); nothing was done")
 
 
-def test_bug_is_logged_and_told_without_its_insides(caplog: pytest.LogCaptureFixture) -> None:
+def test_internal_error_is_logged_and_its_details_are_not_sent(caplog: pytest.LogCaptureFixture) -> None:
     reply = reply_of("get", KeyError("a secret"))
     assert reply == Failure("INTERNAL internal error; it may have been applied")
     assert caplog.messages == ["get failed: 'a secret'"]
 
 
-def test_error_of_a_part_speaks_for_the_whole() -> None:
-    """What may be done is worse than what surely is not, and other parts may be done."""
-    assert refusal_of_parts([REFUSED, OPEN], whole=True) == OPEN
+def test_errors_of_parts_combine_into_the_least_certain_outcome() -> None:
+    """An unknown outcome outranks a refusal, and the other parts may have been applied."""
+    assert refusal_of_parts([REFUSED, MAYBE_APPLIED], whole=True) == MAYBE_APPLIED
     assert refusal_of_parts([REFUSED, REFUSED], whole=True) == REFUSED
-    told = Failure("UNAVAILABLE nobody is there; writes to the other keys may have been applied")
-    assert refusal_of_parts([REFUSED], whole=False) == told
-    assert outcome_unknown(OPEN) == OPEN
+    expected = Failure("UNAVAILABLE nobody is there; writes to the other keys may have been applied")
+    assert refusal_of_parts([REFUSED], whole=False) == expected
+    assert outcome_unknown(MAYBE_APPLIED) == MAYBE_APPLIED

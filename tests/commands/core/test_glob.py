@@ -1,4 +1,4 @@
-"""Patterns match what those of Redis do, in a time that nobody notices."""
+"""Glob patterns match as in Redis, and in negligible time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.commands.core.session import CommandError
 
 
 def test_patterns_with_many_stars_do_not_backtrack() -> None:
-    """The naive matcher takes exponential time here, and everyone waits."""
+    """A naive matcher takes exponential time here, and would block the node."""
     matches = matcher(b"*a" * 400 + b"*b")
     started = time.process_time()
     assert not matches(b"a" * 65535)
@@ -22,11 +22,11 @@ def test_patterns_with_many_stars_do_not_backtrack() -> None:
 
 
 def naive(pattern: bytes, text: bytes) -> bool:
-    """Redis' own way, byte by byte, without sets."""
+    """Redis' own algorithm, byte by byte, without character classes."""
     if not pattern:
         return not text
     if pattern[:1] == b"*":
-        return any(naive(pattern[1:], text[at:]) for at in range(len(text) + 1))
+        return any(naive(pattern[1:], text[offset:]) for offset in range(len(text) + 1))
     if pattern[:1] == b"\\" and len(pattern) > 1:
         return text[:1] == pattern[1:2] and naive(pattern[2:], text[1:])
     return bool(text) and pattern[:1] in (b"?", text[:1]) and naive(pattern[1:], text[1:])
@@ -36,7 +36,7 @@ PIECES = st.sampled_from([b"a", b"b", b"?", b"*", b"\\*", b"\\a", b"\\", b".", b
 
 
 @given(st.lists(PIECES, max_size=6).map(b"".join), st.text("ab*.\n\\", max_size=6).map(str.encode))
-def test_any_pattern_matches_what_the_plain_way_does(pattern: bytes, text: bytes) -> None:
+def test_any_pattern_matches_as_the_naive_matcher_does(pattern: bytes, text: bytes) -> None:
     assert bool(matcher(pattern)(text)) is naive(pattern, text)
 
 
@@ -53,13 +53,13 @@ def test_any_pattern_matches_what_the_plain_way_does(pattern: bytes, text: bytes
         (b"[a-]", b"a]^"),
     ],
 )
-def test_sets_have_the_oddities_of_redis(pattern: bytes, found: bytes) -> None:
+def test_character_classes_have_the_quirks_of_redis(pattern: bytes, found: bytes) -> None:
     matches = matcher(pattern)
     assert bytes(byte for byte in b"abcd]^-A" if matches(bytes((byte,)))) == found
 
 
 def test_case_is_ignored_on_demand() -> None:
-    """Names of settings and commands have none."""
+    """The names of settings and commands are case-insensitive."""
     assert matcher(b"MAX[m-p]*", ignore_case=True)(b"maxMemory")
     assert not matcher(b"MAX*")(b"maxmemory")
 

@@ -53,7 +53,7 @@ READS_AND_WRITES = {
     """,
     "PFADD @a x": "PFCOUNT @a | PFCOUNT @a @b | PFMERGE @b @a | PFADD @a y",
 }
-"""Commands, by those that create their key. Each runs with and without that key."""
+"""Commands, grouped by the command that creates their key. Each runs with and without that key."""
 
 DIFFERENCES = {
     # Redis counts each stream twice.

@@ -1,4 +1,4 @@
-"""Replies that repeat data end at the output limit, also on their way between nodes."""
+"""Replies that repeat data are capped by the output limit, also when forwarded between nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ KIB = 1 << 10
 VALUE = "v" * 10 * KIB
 
 
-async def narrow(count: int, **parts: object) -> Nodes:
+async def start_with_limits(count: int, **parts: object) -> Nodes:
     nodes = Nodes(count, "plain")
     nodes.configs = {name: replace(config, **parts) for name, config in nodes.configs.items()}
     await nodes.start()
@@ -30,7 +30,9 @@ def test_repetitions_are_refused_at_each_node_and_whole_collections_are_not(monk
     lines = "SRANDMEMBER s -50", "SORT s ALPHA" + " GET #" * 50, "XREAD STREAMS x x 0 0"
 
     async def scenario() -> None:
-        nodes = await narrow(4, resp=RespConfig(output_bytes_max=64 * KIB, output_soft_bytes_max=64 * KIB))
+        nodes = await start_with_limits(
+            4, resp=RespConfig(output_bytes_max=64 * KIB, output_soft_bytes_max=64 * KIB)
+        )
         await nodes.caller("n1").pipeline(
             [["SADD", "s", VALUE], *[["XADD", "x", "*", "f", VALUE], ["RPUSH", "l", VALUE]] * 10]
         )
@@ -49,7 +51,7 @@ def test_repetitions_are_refused_at_each_node_and_whole_collections_are_not(monk
     run(scenario())
 
 
-def test_many_repetitions_are_even_and_have_their_values() -> None:
+def test_many_random_fields_are_uniform_and_have_their_values() -> None:
     async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             call = nodes.caller("n1")
@@ -66,7 +68,9 @@ def test_forwarded_replies_share_a_message_or_say_that_they_do_not_fit(monkeypat
     monkeypatch.setattr(forwarding, "_MESSAGE_BYTES_MIN", 0)
 
     async def scenario() -> None:
-        nodes = await narrow(3, limits=LimitsConfig(value_bytes_max=16 * KIB, set_bytes_max=256 * KIB))
+        nodes = await start_with_limits(
+            3, limits=LimitsConfig(value_bytes_max=16 * KIB, set_bytes_max=256 * KIB)
+        )
         callers = [nodes.caller(nodes.preference(b"l")[1]) for _ in range(4)]
         await callers[0]("RPUSH", "l", *[VALUE] * 60)
         for call in callers:

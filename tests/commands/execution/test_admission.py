@@ -1,4 +1,4 @@
-"""What is refused before it runs, and with which options the rest runs."""
+"""Which commands are refused before they run, and which options the others run with."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def admitted(session: Session, *words: bytes) -> Job:
     return job
 
 
-def test_stranger_learns_nothing_but_that_there_is_a_password(session: Session) -> None:
-    """Neither of data nor of rights; and may log in."""
+def test_unauthenticated_client_is_refused_but_may_log_in(session: Session) -> None:
+    """The error reveals nothing about data or permissions."""
     session.authenticated = False
     assert admit(session, [b"GET", b"k"]) == Failure("NOAUTH Authentication required.")
     assert admit(session, [b"AUTH", b"secret"]) is NOT_RUN
 
 
-def test_right_on_the_bucket_of_the_connection_decides(session: Session) -> None:
+def test_permission_is_checked_for_the_bucket_of_the_connection(session: Session) -> None:
     session.user, session.bucket = User("ann", [(b"mine", Level.WRITE), (b"theirs", Level.READ)]), b"mine"
     admitted(session, b"SET", b"k", b"v")
     session.bucket = b"theirs"
@@ -50,14 +50,14 @@ def test_right_on_the_bucket_of_the_connection_decides(session: Session) -> None
     assert admit(session, [b"SET", b"k", b"v"]) == Failure("NOPERM user 'ann' may not write bucket 'theirs'")
 
 
-def test_refusal_while_queueing_ends_the_transaction(session: Session) -> None:
+def test_refusal_while_queueing_aborts_the_transaction(session: Session) -> None:
     session.queue = []
     assert admit(session, [b"SET", b"k", b"v"]) == Status("QUEUED")
     assert admit(session, Oversized("too long")) == Failure("LIMIT too long; nothing was done")
     assert session.queue_failed
 
 
-def test_node_that_starts_refuses_data_alone(session: Session) -> None:
+def test_loading_node_refuses_only_data_commands(session: Session) -> None:
     reply = admit(session, [b"GET", b"k"], loading=True)
     assert isinstance(reply, Failure)
     assert reply.code == "LOADING"
@@ -65,13 +65,13 @@ def test_node_that_starts_refuses_data_alone(session: Session) -> None:
 
 
 def test_longest_key_and_element_pass_and_longer_ones_do_not(sadik: Harness) -> None:
-    most = b"x" * 65535
-    assert sadik("HSET", most, "f", "v") == sadik("HSET", "k", most, "v") == b":1\r\n"
-    for words in (["GET", most + b"x"], ["MGET", "k", most + b"x"], ["HSET", "k", most + b"x", "v"]):
+    longest = b"x" * 65535
+    assert sadik("HSET", longest, "f", "v") == sadik("HSET", "k", longest, "v") == b":1\r\n"
+    for words in (["GET", longest + b"x"], ["MGET", "k", longest + b"x"], ["HSET", "k", longest + b"x", "v"]):
         assert b"at most 65535 bytes" in sadik(*words)
 
 
-def test_quorums_of_the_connection_fill_in_what_a_command_leaves_open(session: Session) -> None:
+def test_quorums_of_the_connection_are_defaults_for_its_commands(session: Session) -> None:
     session.quorums = RequestOptions(r=3, w=2)
     assert admitted(session, b"GET", b"k").options == RequestOptions(r=3, w=2)
     assert admitted(session, b"SADIK.GET", b"k", b"R", b"1").options == RequestOptions(r=1, w=2)

@@ -1,4 +1,4 @@
-"""Which pipelines queue, in which queue, and what becomes of them."""
+"""Admission control: which pipelines wait in which queue, and when they are admitted or shed."""
 
 from types import SimpleNamespace
 
@@ -22,10 +22,10 @@ BUSY = Failure("BUSY")
 
 def job(line, *inner):
     words = line.encode().split()
-    made = job_of(Session.of_http(b"0"), COMMANDS[words[0]], words)
+    new_job = job_of(Session.of_http(b"0"), COMMANDS[words[0]], words)
     if inner:
-        made.inner = [answered([], BUSY), *map(job, inner)]
-    return made
+        new_job.inner = [answered([], BUSY), *map(job, inner)]
+    return new_job
 
 
 def pipeline_of(*jobs, client=1, **fields):
@@ -37,7 +37,7 @@ def pipeline_of(*jobs, client=1, **fields):
 
 
 class Gate:
-    """An entrance whose clients have timed out once their sessions have ended."""
+    """An ``AdmissionControl`` whose clients count as timed out once their sessions have ended."""
 
     def __init__(self):
         self.load = LoadMonitor(SimpleNamespace(monotonic_ns=now_ns), lambda: (0, 0), Registry())
@@ -101,7 +101,7 @@ async def test_a_queued_pipeline_is_admitted_with_a_new_timeout(stops):
 
 @pytest.mark.parametrize(("has_waiters", "others"), [(False, 1023), (False, 1024), (True, 1024)])
 @in_virtual_time
-async def test_queues_without_waiters_are_forgotten_at_the_limit(has_waiters, others):
+async def test_queues_without_waiters_are_evicted_at_the_limit(has_waiters, others):
     gate = Gate()
     gate.fill()
     if has_waiters:

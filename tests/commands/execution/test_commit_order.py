@@ -1,4 +1,4 @@
-"""Commits on a key end in their order, and commands that may publish are recognized."""
+"""Commits on a key complete in order, and commands that may publish are recognized."""
 
 from __future__ import annotations
 

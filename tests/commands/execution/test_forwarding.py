@@ -1,4 +1,4 @@
-"""A node that refuses a forwarded command, and has done nothing, does not keep another replica from it."""
+"""If a node refuses a forwarded command without applying it, another replica runs it."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from tests.node.cluster import Cluster, run
 
 
 async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3) -> tuple[bytes, list[str]]:
-    """The reply of n1 to a write, and the nodes that it has asked. n2 coordinates the key, and refuses.
+    """Return n1's reply to a write, and the nodes that it forwarded the write to.
 
-    It steps aside only after its refusal.
+    n2 coordinates the key and refuses. It gives up the coordinator role only after its refusal.
     """
     async with Cluster(3) as cluster:
         await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=n))
@@ -51,12 +51,12 @@ def test_another_replica_is_tried(refusal: Failure | SadikError) -> None:
         Failure("WRONGTYPE other"),
     ],
 )
-def test_what_may_have_been_done_is_never_done_again(refusal: Failure | SadikError) -> None:
-    """Nor what any replica would refuse."""
-    reply, asked = run(reply_after(refusal))
+def test_command_that_may_have_been_applied_is_never_retried(refusal: Failure | SadikError) -> None:
+    """Nor is one that every replica would refuse."""
+    reply, forwarded_to = run(reply_after(refusal))
     assert reply.startswith(b"-")
-    assert asked == ["n2"]
+    assert forwarded_to == ["n2"]
 
 
-def test_where_no_other_replica_can_the_refusal_is_the_reply() -> None:
+def test_refusal_is_the_reply_if_there_is_no_other_replica() -> None:
     assert run(reply_after(Failure("OOM no room"), n=1)) == (b"-OOM no room\r\n", ["n2"])

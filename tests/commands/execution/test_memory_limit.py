@@ -1,4 +1,4 @@
-"""Nodes whose memory is full refuse what adds data, and do everything else."""
+"""A node whose memory is full refuses commands that add data, and runs all others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.api.http.exact_nodes import ask
 from tests.commands.nodes import BUCKETS, WAYS, Error, Nodes, Status, serving
 from tests.node.cluster import run
 
-ROOMY, FULL, OVERFULL = 50, 101, 120
+HALF_FULL, FULL, OVERFULL = 50, 101, 120
 OK = Status("OK")
 ADDING = ["SET s v", "INCR c", "HSET h f 1 g 2", "RPUSH l a b c d", "SADD t a b c", "ZADD z 1 a 2 b"]
 ADDING += ["XADD x 1-1 f v", "XADD x 1-2 f v", "APPEND a v", "SETNX n v"]
@@ -37,8 +37,8 @@ REMOVING = {
 }
 
 
-async def use(nodes: Nodes, used_mib: int, *names: str) -> None:
-    """Let some nodes, or all, use so much of 100 MiB, and wait until the others know."""
+async def set_memory_usage(nodes: Nodes, used_mib: int, *names: str) -> None:
+    """Set the memory usage of some nodes, or all, out of 100 MiB, and wait until the others know it."""
     for name in names or nodes.names:
         nodes.node(name).store.memory.note(used_mib << 20, 100 << 20)
     await nodes.pass_s(8)
@@ -64,14 +64,14 @@ def test_only_commands_that_add_are_refused(bucket: str, count: int, used_mib: i
             for way in WAYS:
                 for line in ADDING:
                     assert not isinstance(await send(way, line), Error)
-            await use(nodes, used_mib)
+            await set_memory_usage(nodes, used_mib)
             for way in WAYS:
                 for line in ADDING:
                     assert is_refused(await send(way, line, "new")), (way, line)
                     assert await send(way, f"EXISTS {line.split()[1]}", "new") == 0
                 assert {line: await send(way, line) for line in REMOVING} == REMOVING, way
             assert await client("FLUSHDB") == OK
-            await use(nodes, ROOMY)
+            await set_memory_usage(nodes, HALF_FULL)
             assert await client("SET", "k", "v") == OK
 
     run(scenario())
@@ -79,24 +79,24 @@ def test_only_commands_that_add_are_refused(bucket: str, count: int, used_mib: i
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("count", [1, 3])
-def test_removals_go_on_between_refused_writes(bucket: str, count: int) -> None:
+def test_removals_succeed_between_refused_writes(bucket: str, count: int) -> None:
     async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             client = nodes.caller("n1")
             await client.pipeline([["RPUSH", "q", "a", "b"], ["SET", "k", "v"], ["HSET", "h", "f", "v"]])
-            await use(nodes, FULL)
+            await set_memory_usage(nodes, FULL)
             lines = ["RPUSH q c", "LPOP q", "SET k w", "GET k", "SET j w", "DEL k", "HSET h g v", "HDEL h f"]
             replies = await client.pipeline([line.split() for line in lines])
             assert all(map(is_refused, replies[::2])), replies
             assert replies[1::2] == ["a", "v", 1, 1]
-            # A transaction is refused whole.
+            # A transaction is refused as a whole.
             assert is_refused(await client.run("multi", [["LPOP", "q"], ["RPUSH", "q", "c"]]))
             assert await client("BLPOP", "q", 1) == ["q", "b"]
-            answer = await ask(nodes, "n1", "PUT", "/v1/kv/0/k", None, b"v")
-            assert (answer.status, answer.json()["code"]) == (507, "OOM")
-            answer = await ask(nodes, "n1", "GET", "/ready")
-            assert answer.status == 200
-            assert "memory" in answer.json()["trouble"]
+            response = await ask(nodes, "n1", "PUT", "/v1/kv/0/k", None, b"v")
+            assert (response.status, response.json()["code"]) == (507, "OOM")
+            response = await ask(nodes, "n1", "GET", "/ready")
+            assert response.status == 200
+            assert "memory" in response.json()["trouble"]
 
     run(scenario())
 
@@ -107,7 +107,7 @@ def test_other_replicas_serve_for_a_full_one(bucket: str, used_mib: int) -> None
     async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             await nodes.caller("n1")("RPUSH", "q0", "old")
-            await use(nodes, used_mib, "n1")
+            await set_memory_usage(nodes, used_mib, "n1")
             small, large = nodes.node("n1").engine, nodes.node("n2").engine
             before = small.statistics().keys
             for number in range(9):
@@ -122,25 +122,25 @@ def test_other_replicas_serve_for_a_full_one(bucket: str, used_mib: int) -> None
             assert small.statistics().keys == (
                 before + 9 * (bucket == "plain") if used_mib == OVERFULL else large.statistics().keys
             )
-            answer = await ask(nodes, "n1", "GET", "/ready")
-            assert answer.status == 503
-            assert "memory" in answer.json()["detail"]
-            await use(nodes, ROOMY)
+            response = await ask(nodes, "n1", "GET", "/ready")
+            assert response.status == 503
+            assert "memory" in response.json()["detail"]
+            await set_memory_usage(nodes, HALF_FULL)
             await nodes.wait_until(lambda: small.statistics().keys == large.statistics().keys, within_s=100)
 
     run(scenario())
 
 
-def test_an_exact_owner_refuses_for_its_full_followers() -> None:
+def test_leader_refuses_writes_if_its_followers_are_full() -> None:
     async def scenario() -> None:
         async with serving(3, "exact") as nodes:
             client = nodes.caller("n1")
             assert await client("SET", "k", "v") == OK
-            await use(nodes, OVERFULL, "n2", "n3")
+            await set_memory_usage(nodes, OVERFULL, "n2", "n3")
             assert is_refused(await client("SET", "k", "longer"))
             assert await client("DEL", "k") == 1
             assert is_refused(await client("RPUSH", "k", "v"))
-            await use(nodes, ROOMY, "n2")
+            await set_memory_usage(nodes, HALF_FULL, "n2")
             assert await client("RPUSH", "k", "v") == 1
 
     run(scenario())
@@ -149,7 +149,7 @@ def test_an_exact_owner_refuses_for_its_full_followers() -> None:
 def test_a_missed_quorum_names_the_memory_of_the_replicas() -> None:
     async def scenario() -> None:
         async with serving(3, BUCKETS[0]) as nodes:
-            await use(nodes, OVERFULL, "n2", "n3")
+            await set_memory_usage(nodes, OVERFULL, "n2", "n3")
             reply = await nodes.caller("n1")("SET", "k", "v")
             assert "its memory is full); may have been applied" in reply.text
 
