@@ -100,15 +100,15 @@ def test_a_reader_resolves_siblings_if_the_policy_says_so(
     policy: Policy, siblings: dict[int, int], writes: int
 ) -> None:
     async def scenario(bed: Testbed) -> Load:
-        client = bed.client(told := Load())
+        client = bed.client(load := Load())
         for _ in range(3):
             await client.put(b"cart", b"")
         for _ in range(3):
             await client.read(b"cart")
-        return told
+        return load
 
-    told = measure(scenario, steady(nodes=3), policy=policy)
-    assert (told.reads.siblings, told.writes.count) == (siblings, writes)
+    load = measure(scenario, steady(nodes=3), policy=policy)
+    assert (load.reads.siblings, load.writes.count) == (siblings, writes)
 
 
 def test_reads_are_hedged_if_the_policy_says_so() -> None:

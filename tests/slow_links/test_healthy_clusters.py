@@ -1,4 +1,4 @@
-"""A healthy cluster works however far apart its nodes are, because its time limits grow with the links."""
+"""A healthy cluster works however far apart its nodes are, because its timeouts grow with the RTT."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_whole_collection_is_read_in_one_round_trip(round_trip_ms: int) -> Non
 
 @pytest.mark.parametrize("round_trip_ms", [550, 1500])
 @pytest.mark.parametrize("keys", [0, 1])
-def test_a_bucket_becomes_exact(round_trip_ms: int, keys: int) -> None:
+def test_bucket_can_be_converted_to_strong_consistency(round_trip_ms: int, keys: int) -> None:
     async def scenario(sites: Sites) -> None:
         client = await sites.connect("n1")
         if keys:
@@ -45,7 +45,7 @@ def test_a_bucket_becomes_exact(round_trip_ms: int, keys: int) -> None:
     at_distance(round_trip_ms, scenario)
 
 
-def test_an_exact_bucket_gets_new_owners() -> None:
+def test_strongly_consistent_bucket_elects_new_leaders() -> None:
     async def scenario(sites: Sites) -> None:
         client = await sites.connect("n1")
         assert not isinstance(await client("SADIK.BUCKET", "SET", '{"consistent": true}'), Error)
@@ -59,7 +59,7 @@ def test_an_exact_bucket_gets_new_owners() -> None:
     at_distance(1500, scenario)
 
 
-def test_the_limits_follow_links_that_become_slow() -> None:
+def test_timeouts_adapt_to_links_that_become_slow() -> None:
     async def scenario(sites: Sites) -> None:
         # In steps, because a node that is silent for the peer timeout counts as down.
         for round_trip_ms in (700, 1500):
@@ -73,7 +73,7 @@ def test_the_limits_follow_links_that_become_slow() -> None:
     at_distance(2, scenario)
 
 
-def test_the_time_limit_of_a_request_stays_as_given() -> None:
+def test_explicit_request_timeout_is_not_extended() -> None:
     async def scenario(sites: Sites) -> None:
         for name in sites.names:
             client = await sites.connect(name)
@@ -104,6 +104,8 @@ def test_a_partial_proof_completes_at_the_longest_round_trip():
         await client("MSET", *map(str, range(40)))
         nodes = [sites.cluster.nodes[name].node for name in ("n1", "n2", "n3")]
         assert any(node.hints.has_sets for node in nodes)
-        await sites.until(lambda: all(it.store.census and it.store.census.proven for it in nodes), "a proof")
+        await sites.until(
+            lambda: all(node.store.census and node.store.census.proven for node in nodes), "a proof"
+        )
 
     at_distance(1500, scenario, nodes=4)

@@ -1,4 +1,4 @@
-"""One table of scenarios runs through every interface to get and put, on nodes with default settings."""
+"""One table of scenarios runs through every get and put interface, on nodes with default settings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from sadik.sim.runtime.outside import SeededEntropy
 from tests.slow_links.sites import at_distance
 
 KEYS = 16
-FAR_MS = 200
+CROSS_SITE_MS = 200
 CARTS = {"n": {"z0": 2, "z1": 2}, "r": "local", "w": "local"}
 
 
@@ -183,7 +183,7 @@ def test_every_interface_reads_its_writes(name):
         while cluster.is_moving():
             await edit_all(number := number + 1)
 
-    at_distance(FAR_MS if "zones" in scenario.shape else 2, main, slots=False, **scenario.shape)
+    at_distance(CROSS_SITE_MS if "zones" in scenario.shape else 2, main, slots=False, **scenario.shape)
 
 
 async def join(sites, node):
@@ -193,7 +193,7 @@ async def join(sites, node):
     assert sites.cluster.is_moving()
 
 
-def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_is_down():
+def test_python_client_uses_the_home_or_its_own_site_and_fails_over_when_that_is_down():
     async def scenario(sites):
         nodes = sites.cluster.nodes
         await sites.set_bucket("carts", **CARTS)
@@ -220,11 +220,11 @@ def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_i
             await asyncio.sleep(40)
             assert await sites_used(carts) == {"z0"}
 
-    at_distance(FAR_MS, scenario, nodes=4, zones=2, slots=False)
+    at_distance(CROSS_SITE_MS, scenario, nodes=4, zones=2, slots=False)
 
 
 @pytest.mark.parametrize("count", [2, 4])
-def test_a_session_reads_its_own_write_at_the_site_that_took_it_while_its_own_was_down(count):
+def test_session_reads_its_own_write_from_the_site_that_it_failed_over_to(count):
     async def scenario(sites):
         nodes, own = sites.cluster.nodes, sites.at("z0")
         await sites.set_bucket("carts", **CARTS)
@@ -240,7 +240,7 @@ def test_a_session_reads_its_own_write_at_the_site_that_took_it_while_its_own_wa
             assert (await client.session().get(b"cart")).values == []
             assert (await client.get(b"cart")).values == [b"apples"]
 
-    at_distance(FAR_MS, scenario, nodes=count, zones=2, slots=False)
+    at_distance(CROSS_SITE_MS, scenario, nodes=count, zones=2, slots=False)
 
 
 def test_an_idle_python_client_fetches_the_layout_only_when_it_has_changed():

@@ -15,7 +15,7 @@ from sadik.api.http.routing import resolve
 from tests.slow_links.sites import ROUND_TRIPS_MS, Response, Sites, at_distance
 
 _STEP_S = 0.02
-"""The time that a step may take beside its round trip, because some steps poll, or give way to clients."""
+"""The time that a step may take beyond its round trip, because some steps poll, or yield to clients."""
 
 
 class Operator:
@@ -54,7 +54,7 @@ class Operator:
             self.faults.append(f"{what}: {round_trips} round trips, not {most}")
 
 
-async def look(ask: Operator) -> None:
+async def read_reports(ask: Operator) -> None:
     for path in ("/", "/dashboard/cluster.js", "/health", "/ready", "/metrics", "/openapi.json"):
         await ask(0, f"GET {path}")
     for name in ("status", "history", "members", "layout", "layout/tokens", "hints", "repair", "users"):
@@ -150,9 +150,9 @@ def test_every_route(monkeypatch: pytest.MonkeyPatch, round_trip_ms: int) -> Non
 
     async def scenario(sites: Sites) -> Operator:
         ask = Operator(sites)
-        # No node may stop in the first seconds after another one has come.
+        # No node may stop in the first seconds after another one has come up.
         await asyncio.sleep(3)
-        for part in (look, use_data, back_up_and_trace, repair, change_buckets, change_layout):
+        for part in (read_reports, use_data, back_up_and_trace, repair, change_buckets, change_layout):
             await part(ask)
         return ask
 

@@ -1,4 +1,4 @@
-"""Whole nodes with the shipped settings meet bursts, slow loads and a lack of CPU time."""
+"""Complete nodes with the default settings, under bursts, slow collection loads and a lack of CPU time."""
 
 import asyncio
 
@@ -19,17 +19,17 @@ SUBMIT = "local id = redis.call('incr', KEYS[1]) redis.call('hset', '{q}:' .. id
 async def findings(sites, name="n1"):
     await asyncio.sleep(2)
     return " ".join(
-        one["text"] for one in (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
+        problem["text"] for problem in (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
     )
 
 
 def coordinator_and_other(sites, key):
     name = sites.cluster.nodes["n1"].node.routing.route(b"0", key) or "n1"
-    return sites.cluster.nodes[name], next(one for one in sites.names if one != name)
+    return sites.cluster.nodes[name], next(other for other in sites.names if other != name)
 
 
 def slow_loads(monkeypatch, node, seconds):
-    """Let a node's large collections be ready only after some time."""
+    """Delay the loading of a node's large collections by ``seconds``."""
     indexed, loop = CollectionReader.indexed, asyncio.get_running_loop()
     ready_s = loop.time() + seconds
 
@@ -52,7 +52,7 @@ def test_a_burst_of_scripts_on_one_key_gets_distinct_ids():
 
 
 @pytest.mark.parametrize(("load_s", "leaves"), [(3, False), (3, True), (8, False)])
-def test_a_pop_that_waits_for_its_list_holds_up_no_other_and_loses_no_job(monkeypatch, load_s, leaves):
+def test_pop_that_waits_for_its_list_to_load_blocks_no_other_and_loses_no_job(monkeypatch, load_s, leaves):
     async def scenario(sites):
         node, other = coordinator_and_other(sites, b"{q}")
         worker, neighbour = await sites.connect(other), await sites.connect(other)

@@ -1,4 +1,4 @@
-"""A session tells a record that the nodes have removed from one that a replica has missed."""
+"""A session distinguishes a record that the nodes have purged from one that a replica has missed."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ REMOVAL_S = 15
 def on_cluster(**shape):
     """Run a test with simulated nodes and a client, which replace its first two arguments."""
 
-    def decorate(story):
-        @wraps(story)
+    def decorate(scenario):
+        @wraps(scenario)
         def test(**parameters):
-            async def whole(sites):
+            async def main(sites):
                 seeds, limits = [sites.cluster.nodes["n1"].address], Limits(timeout_ms=1500)
                 async with Client(seeds, limits=limits, entropy=SeededEntropy(1)) as client:
-                    await story(sites, client, **parameters)
+                    await scenario(sites, client, **parameters)
 
-            at_distance(1, whole, **shape)
+            at_distance(1, main, **shape)
 
-        test.__signature__ = signature(story).replace(parameters=[*signature(story).parameters.values()][2:])
+        test.__signature__ = signature(scenario).replace(
+            parameters=[*signature(scenario).parameters.values()][2:]
+        )
         return test
 
     return decorate
@@ -74,7 +76,7 @@ async def fill(client):
 @pytest.mark.parametrize("new_value", [None, b"new"])
 @pytest.mark.parametrize("way", ["eviction", "flush", "removal", "conversion"])
 @on_cluster(nodes=4)
-async def test_a_key_that_has_gone_with_others_of_its_bucket_is_no_stale_read(sites, client, way, new_value):
+async def test_key_removed_by_a_bucket_wide_operation_is_no_stale_read(sites, client, way, new_value):
     await client.put("key", b"old")
     if way == "eviction":
         await sites.set_bucket(evict=True, bytes_max=24_000)

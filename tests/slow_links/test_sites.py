@@ -1,4 +1,4 @@
-"""Sites that are 80 ms apart: one order within a site or at a home, through failures and partitions."""
+"""Sites that are 80 ms apart: updates stay ordered within a site or at a home, despite faults."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ pytestmark = pytest.mark.deep
 
 
 async def findings(sites, name="n1"):
-    troubles = (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
-    return " ".join(f"{one['text']}. {one['advice']}." for one in troubles)
+    problems = (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
+    return " ".join(f"{problem['text']}. {problem['advice']}." for problem in problems)
 
 
 @pytest.mark.parametrize(("nodes", "zones", "n"), [(6, 2, copies(2)), (6, 3, 3)])
@@ -169,7 +169,7 @@ def test_a_bucket_with_keys_gets_other_replicas_and_a_home_in_one_change(round_t
     at_distance(round_trip_ms, scenario, nodes=6, zones=3)
 
 
-def test_a_change_that_fails_after_its_new_n_is_committed_says_so():
+def test_change_that_fails_after_committing_its_new_n_reports_the_new_n():
     async def scenario(sites):
         await (await sites.connect("n1"))("MSET", *KEYS)
         sites.cluster.nodes["n1"].node.anti_entropy.compare_with_live = lambda timeout_ms: asyncio.sleep(
@@ -229,7 +229,8 @@ def test_cluster_clients_stay_in_their_site_or_go_to_the_home():
     async def scenario(sites):
         async def hosts(name):
             return {
-                one[2][0] for one in await (await sites.connect(name, as_cluster=True))("CLUSTER", "SLOTS")
+                slot_range[2][0]
+                for slot_range in await (await sites.connect(name, as_cluster=True))("CLUSTER", "SLOTS")
             }
 
         here, there = ({sites.cluster.nodes[name].host for name in sites.at(site)} for site in ("z0", "z1"))
@@ -264,8 +265,10 @@ def test_a_node_without_its_disk_is_refilled_within_its_site():
         for number in range(200):
             await client("SET", str(number), rng.randbytes(5000))
         await sites.rest()
-        far = [sites.cluster.network.path(nodes[name].host, nodes["n4"].host) for name in sites.at("z0")]
-        before = sum(path.sent_bytes for path in far)
+        cross_site_paths = [
+            sites.cluster.network.path(nodes[name].host, nodes["n4"].host) for name in sites.at("z0")
+        ]
+        before = sum(path.sent_bytes for path in cross_site_paths)
         nodes["n4"].kill()
         nodes["n4"].adopt_disk(type(nodes["n4"].disk)())
         nodes["n4"].start()
@@ -273,7 +276,7 @@ def test_a_node_without_its_disk_is_refilled_within_its_site():
             lambda: nodes["n4"].up and nodes["n4"].node.anti_entropy.is_complete, "the refill ends"
         )
         assert nodes["n4"].node.engine.statistics().keys >= 200
-        assert sum(path.sent_bytes for path in far) - before < 100_000
+        assert sum(path.sent_bytes for path in cross_site_paths) - before < 100_000
 
     across(scenario, 4)
 
@@ -285,11 +288,13 @@ def test_a_new_site_gets_each_byte_across_the_link_once():
         for number in range(200):
             await client("SET", str(number), rng.randbytes(10_000))
         ends = product(sites.at("z0"), sites.at("z1"))
-        far = [sites.cluster.network.path(nodes[one].host, nodes[other].host) for one, other in ends]
-        before = sum(path.sent_bytes for path in far)
+        cross_site_paths = [
+            sites.cluster.network.path(nodes[source].host, nodes[target].host) for source, target in ends
+        ]
+        before = sum(path.sent_bytes for path in cross_site_paths)
         await sites.set_bucket(n=copies(2))
         assert [nodes[name].node.engine.statistics().keys for name in sites.at("z1")] == [200, 200]
-        assert sum(path.sent_bytes for path in far) - before < 1.1 * 200 * 10_000
+        assert sum(path.sent_bytes for path in cross_site_paths) - before < 1.1 * 200 * 10_000
 
     across(scenario, 4)
 
@@ -363,15 +368,15 @@ def test_the_doctor_names_a_zone_that_the_layout_lacks():
 def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_timeout():
     async def scenario(sites):
         await sites.set_bucket(**LOCAL)
-        near, far = (sites.cluster.nodes[name] for name in sites.names)
-        far.kill()
+        local, remote = (sites.cluster.nodes[name] for name in sites.names)
+        remote.kill()
         await asyncio.sleep(3)
         assert await (await sites.connect("n1"))("SET", "report", random.Random(1).randbytes(60_000)) == OK
-        path = sites.cluster.network.path(near.host, far.host)
+        path = sites.cluster.network.path(local.host, remote.host)
         path.conditions, before = replace(path.conditions, bytes_per_s=10_000), path.sent_bytes
-        far.start()
+        remote.start()
         await asyncio.sleep(15)
-        assert (far.node.engine.statistics().keys, near.node.hints.statistics().present) == (1, 0)
+        assert (remote.node.engine.statistics().keys, local.node.hints.statistics().present) == (1, 0)
         assert path.sent_bytes - before < 100_000
 
     across(scenario, 2)
@@ -436,7 +441,7 @@ def test_expired_events_of_the_home_reach_a_subscriber_behind_a_broken_link():
     across(scenario, 4)
 
 
-def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
+def test_each_quorum_counts_no_fallback_for_a_primary_that_still_serves_its_site():
     async def scenario(sites):
         await sites.set_bucket(r="local", w="each")
         sites.cut(sites.at("z0") + sites.at("z1"), ["n6"])
@@ -469,8 +474,8 @@ def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
 def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, write, update, read, result):
     async def scenario(sites):
         await sites.set_bucket(**quorums)
-        near, far = sites.names[:: -1 if sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") else 1]
-        first, second, reader = [await sites.connect(name) for name in (near, near, far)]
+        local, remote = sites.names[:: -1 if sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") else 1]
+        first, second, reader = [await sites.connect(name) for name in (local, local, remote)]
         await first(*write.split())
         first.send(update.split())
         await asyncio.sleep(0.005)
@@ -480,7 +485,7 @@ def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, 
         # Without the other site, a repetition must not turn an unknown outcome into a success.
         await first("DEL", "k")
         await first(*write.split())
-        sites.cut([near], [far])
+        sites.cut([local], [remote])
         assert "may have been applied" in (await first(*update.split())).text
         await asyncio.sleep(5)
         assert "nothing was done" in (await second(*update.split())).text
@@ -503,7 +508,7 @@ def test_a_delete_does_not_succeed_on_a_failed_delete_of_the_same_commit():
     across(scenario, 3, 3)
 
 
-def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
+def test_move_command_relayed_to_the_home_emits_its_events_once():
     async def scenario(sites):
         for bucket in "01":
             await sites.set_bucket(bucket, n=copies(1), home="z0", **LOCAL)
@@ -598,7 +603,7 @@ def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
     across(scenario, 2)
 
 
-def test_a_switch_to_local_quorums_waits_for_the_writes_on_their_way_to_a_site():
+def test_switch_to_local_quorums_waits_for_cross_site_writes_in_flight():
     async def scenario(sites):
         nodes = sites.cluster.nodes
         sites.cluster.network.path(nodes["n1"].host, nodes["n2"].host).draw_s = lambda: 0.1

@@ -30,7 +30,7 @@ async def round_trips(sites, name):
 
 
 @pytest.mark.parametrize(("nodes", "count", "fault"), [(3, 1, "cut"), (6, 1, "pause"), (6, 2, "kill")])
-def test_a_stand_in_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, fault):
+def test_fallback_site_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, fault):
     async def scenario(sites):
         others = sites.at("z1") + sites.at("z2")
         with backlog():
@@ -45,7 +45,7 @@ def test_a_stand_in_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, 
     across(scenario, nodes, 3)
 
 
-def test_a_stand_in_reads_a_home_that_takes_no_writes():
+def test_fallback_site_reads_from_a_home_that_refuses_writes():
     async def scenario(sites):
         await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
         with backlog():
@@ -66,7 +66,7 @@ def test_a_stand_in_reads_a_home_that_takes_no_writes():
     across(scenario, 2)
 
 
-def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
+def test_graceful_stop_of_the_home_fails_no_request_at_the_fallback_site():
     async def read(client, replies):
         for key in KEYS * 10:
             replies.append(await client("GET", f"absent{key}"))
@@ -85,13 +85,13 @@ def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
     across(scenario, 3, 3)
 
 
-def test_a_home_that_resumes_waits_for_a_stand_in_that_is_linked_but_not_up_yet():
+def test_resumed_home_waits_for_a_fallback_that_is_connected_but_not_up_yet():
     async def scenario(sites):
         await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
         strike(sites, sites.at("z0"), "pause")
         await asyncio.sleep(5)
         worker = await Worker(sites, "n2").write()
-        # A peer counts as up only after gossip, which takes longer if there is news.
+        # A peer counts as up only after gossip, which takes longer if there are updates to exchange.
         assert (await sites.request("n2", "PATCH", "/v1/buckets/other", b'{"lww": true}')).status == 200
         with backlog():
             strike(sites, sites.at("z0"), "pause", is_over=True)
@@ -100,7 +100,7 @@ def test_a_home_that_resumes_waits_for_a_stand_in_that_is_linked_but_not_up_yet(
     across(scenario, 4)
 
 
-def test_a_stand_in_compares_itself_again_with_a_site_that_was_out_of_reach():
+def test_fallback_site_repeats_anti_entropy_with_a_site_that_was_unreachable():
     async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         sites.cut(["n1"], ["n2"])
@@ -116,7 +116,7 @@ def test_a_stand_in_compares_itself_again_with_a_site_that_was_out_of_reach():
     across(scenario, 3, 3)
 
 
-def test_a_comparison_does_not_count_for_the_next_loss_of_the_home():
+def test_earlier_anti_entropy_does_not_count_for_the_next_loss_of_the_home():
     async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         strike(sites, ["n1"], "kill")
@@ -129,7 +129,7 @@ def test_a_comparison_does_not_count_for_the_next_loss_of_the_home():
     across(scenario, 3, 3)
 
 
-def test_a_stand_in_does_not_vouch_for_the_keys_of_its_neighbour():
+def test_fallback_node_does_not_vouch_for_the_keys_of_its_neighbour():
     async def scenario(sites):
         lagging = sites.cluster.nodes["n5"].node.anti_entropy
         lagging.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)

@@ -1,4 +1,4 @@
-"""Concurrent stop hooks take turns, on whole nodes in virtual time."""
+"""Concurrent stop hooks take turns. The tests run complete nodes in virtual time."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ SHAPES = {
     "three sites": ({"nodes": 6, "zones": 3}, 1),
     "processes": ({"nodes": 3, "processes": (2, 3, 2)}, 1),
 }
-"""Clusters, each with the number of replicas of a partition that may be away."""
+"""Cluster shapes, each with the number of a partition's replicas that may be down."""
 
 
 class Pods:
@@ -59,7 +59,9 @@ class Pods:
     async def stop(self, name):
         for machine in self.processes(name):
             machine.stop()
-        await self.sites.until(lambda: not any(one.process.alive for one in self.processes(name)), "a stop")
+        await self.sites.until(
+            lambda: not any(machine.process.alive for machine in self.processes(name)), "a stop"
+        )
 
     async def restart(self, name, after_s=0):
         await asyncio.sleep(after_s)
@@ -69,16 +71,16 @@ class Pods:
         await asyncio.sleep(self.rng.choice((0, 1, 8)))
         for machine in self.processes(name):
             machine.start()
-        await self.sites.until(lambda: all(one.up for one in self.processes(name)), "a start")
+        await self.sites.until(lambda: all(machine.up for machine in self.processes(name)), "a start")
         self.away.remove(name)
         return reason
 
 
-def with_pods(story, round_trip_ms=1, seed=0, **shape):
+def with_pods(scenario, round_trip_ms=1, seed=0, **shape):
     async def settled(sites):
         await sites.set_bucket(n=sites.cluster.shape.n)
         await asyncio.sleep(4)
-        await story(Pods(sites, seed))
+        await scenario(Pods(sites, seed))
 
     at_distance(round_trip_ms, settled, **shape)
 
@@ -137,7 +139,7 @@ def test_the_hooks_end_early_when_all_pods_are_deleted(shape, spread_s):
 
 
 def test_a_clearance_counts_in_every_check_until_it_expires():
-    """The termination of n1 never comes."""
+    """Node n1 is cleared to stop, but never stops."""
 
     async def scenario(pods):
         assert await pods.ask("n1", "node=n2") == (True, ""), "a check without a hook reserves nothing"
@@ -168,7 +170,7 @@ def test_the_claim_of_a_killed_hook_expires():
 
 @pytest.mark.deep
 def test_hooks_take_turns_even_if_every_stop_costs_a_quorum():
-    """The bucket with w=3 cannot be helped, but the others can."""
+    """The bucket with w=3 loses its quorum anyway, but the other buckets need not."""
 
     async def scenario(pods):
         await pods.sites.set_bucket("sessions", w=3)

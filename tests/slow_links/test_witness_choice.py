@@ -13,7 +13,7 @@ from tests.slow_links.zones import KEYS, LOCAL, across
 pytestmark = pytest.mark.deep
 
 BUCKETS = {"everywhere": {"z0": 3, "z1": 2, "z2": 2}, "without-z2": {"z0": 2, "z1": 2}}
-"""The seven nodes are dealt to three sites, so z1 has n2 and n5."""
+"""The seven nodes are assigned round-robin to three sites, so z1 has n2 and n5."""
 
 
 async def set_round_trips(sites, names, **round_trips_ms):

@@ -15,8 +15,8 @@ LOCAL = {"r": "local", "w": "local"}
 KEYS = [f"key{number}" for number in range(12)]
 
 
-def across(story, nodes, zones=2):
-    return at_distance(80, story, nodes=nodes, zones=zones)
+def across(scenario, nodes, zones=2):
+    return at_distance(80, scenario, nodes=nodes, zones=zones)
 
 
 def copies(count, zones=2):

@@ -1,4 +1,4 @@
-"""A page cache and fetch threads for ``ColdReads``, which a test runs by hand."""
+"""A fake page cache and fetch threads for ``ColdReads``, which a test drives step by step."""
 
 from __future__ import annotations
 

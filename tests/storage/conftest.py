@@ -26,7 +26,7 @@ def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 
 def temporary_directory() -> tempfile.TemporaryDirectory[str]:
-    """In memory where that is possible: these tests wait for many syncs, and none of them cuts the power."""
+    """Use memory if possible, because these tests wait for many syncs and none of them cuts the power."""
     memory = "/dev/shm"
     return tempfile.TemporaryDirectory(
         prefix="sadik-storage-", dir=memory if os.access(memory, os.W_OK) else None
@@ -35,6 +35,6 @@ def temporary_directory() -> tempfile.TemporaryDirectory[str]:
 
 @pytest.fixture
 def directory() -> Iterator[str]:
-    """A path where nothing is yet."""
+    """A path that does not exist yet."""
     with temporary_directory() as parent:
         yield f"{parent}/engine"

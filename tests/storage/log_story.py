@@ -1,6 +1,4 @@
-"""A seeded story of a log engine on a simulated disk, and what must hold after its process or its machine
-died in it.
-"""
+"""A seeded scenario of a log engine on a simulated disk, and what must hold after a crash or a power cut."""
 
 from __future__ import annotations
 
@@ -24,7 +22,7 @@ def open_log(
     files: SimFiles, *, seed: int = 0, segment_bytes: int = SEGMENT_BYTES, reserve: int = 0
 ) -> LogEngine:
     """The engine on the simulated disk, with small segments."""
-    # No two opens of one disk draw the same.
+    # Each open of the same disk gets different entropy.
     written = sum(len(files.content(path)) for path in files.paths())
     return LogEngine.open(
         DIRECTORY,
@@ -38,7 +36,7 @@ def open_log(
 
 
 def as_version_1(files: SimFiles) -> None:
-    """Make the directory what versions without a manifest have left."""
+    """Convert the directory to format version 1, which had no manifest."""
     files.remove(f"{DIRECTORY}/MANIFEST")
     files.damage(f"{DIRECTORY}/FORMAT", 0, b"sadik log engine 1\n")
 
@@ -49,18 +47,18 @@ def digest(number: int) -> bytes:
 
 
 def contents(engine: LogEngine) -> dict[bytes, bytes | None]:
-    """Everything a scan gives; a value is None where it could not be read."""
+    """Return all values that a scan finds, with None for an unreadable one."""
     return {entry.digest: entry.value for entry in engine.scan(b"", b"\xff" * 16, 10_000)}
 
 
 @dataclass
 class Story:
-    """Runs random operations and remembers, for each key, every state it went through.
+    """Runs random operations, and records every state that each key has had.
 
     Attributes:
-        written: For each key its states in order, None for absent; the last one is the newest handed over.
-        durable: For each key, how many of these are known to be durable.
-        unsure: For each key, a state whose write did not return: it may be there or not.
+        written: Each key's states in order, with None for absent. The last is the latest accepted write.
+        durable: For each key, how many of these states are known to be durable.
+        unsure: For each key, a state whose write did not return, so it may or may not be stored.
     """
 
     files: SimFiles
@@ -75,13 +73,13 @@ class Story:
         self.number = 0
 
     def open(self) -> LogEngine:
-        """Open the engine; what a death left open is settled by looking."""
+        """Open the engine. After a crash, ``check`` finds out which uncertain writes survived."""
         self.engine = open_log(self.files, seed=self.seed * 1000 + self.number)
         self.number += 1
         return self.engine
 
     def note_durable(self) -> None:
-        """Everything handed over so far survives a power cut."""
+        """Record that all writes so far survive a power cut."""
         self.durable = {key: len(states) for key, states in self.written.items()}
 
     def run(self, steps: int) -> None:
@@ -121,7 +119,7 @@ class Story:
         except StorageFailed:
             raise
         except StorageError:
-            # Refused: nothing of it may be there.
+            # The write was refused, so no part of it may be stored.
             self.unsure = {}
             raise
         for key, value in self.unsure.items():
@@ -129,7 +127,7 @@ class Story:
         self.unsure = {}
 
     def check(self, engine: LogEngine, *, power_cut: bool) -> None:
-        """Every key has a state it may have, by every way of reading; nothing is reported as damaged."""
+        """Check that scans and gets return an allowed state of every key, and that no damage is reported."""
         found = contents(engine)
         assert engine.losses == 0, engine.damages
         for number in range(KEYS):
@@ -147,19 +145,17 @@ class Story:
         self.note_durable()
 
 
-def run_until_death(story: Story, steps: int) -> bool:
-    """Run; True when the process died on the way, False when it came to the end. The engine is left as it
-    is.
-    """
+def run_until_death(scenario: Story, steps: int) -> bool:
+    """Run the scenario, and return whether the process crashed before its end. The engine is not closed."""
     with suppress(CrashPoint):
-        story.open()
-        story.run(steps)
+        scenario.open()
+        scenario.run(steps)
         return False
     return True
 
 
 def settle(engine: LogEngine, rounds: int = 25) -> None:
-    """Maintenance until there is nothing left to do."""
+    """Run maintenance until there is nothing left to do."""
     for _ in range(rounds):
         while engine.maintain(1 << 20):
             pass
@@ -167,5 +163,5 @@ def settle(engine: LogEngine, rounds: int = 25) -> None:
 
 
 def segments(files: SimFiles) -> dict[str, int]:
-    """Bytes of each segment file."""
+    """Return the size of each segment file."""
     return {path: len(files.content(path)) for path in files.paths() if path.endswith(".segment")}

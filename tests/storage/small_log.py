@@ -32,7 +32,7 @@ def written(files: SimFiles, *, close: bool = True, synced: int = 0) -> None:
 
 
 def outcomes(engine: LogEngine) -> list[bytes | type[CorruptRecord] | None]:
-    """What each key answers."""
+    """Return each key's value, or ``CorruptRecord`` if reading it raises that."""
     found: list[bytes | type[CorruptRecord] | None] = []
     for number in range(COUNT):
         try:

@@ -1,4 +1,4 @@
-"""Batches are appended whole, also where the disk takes them in pieces or a segment is full."""
+"""Batches are appended completely, even across short writes or when a segment is full."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def write(engine, values):
     return engine.write_batch(batch.count, batch.digests, *names, *sets, batch.spaces, batch.flags)
 
 
-def test_batches_outlive_short_writes_and_the_end_of_a_segment(tmp_path) -> None:
+def test_batches_survive_short_writes_and_a_segment_rollover(tmp_path) -> None:
     engine = LogEngine.open(tmp_path, segment_bytes_max=4096)
     first = write(engine, {1: b"a"})
     writer = engine._appender._writer

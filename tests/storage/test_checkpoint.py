@@ -1,4 +1,4 @@
-"""A checkpoint's files hold what was stored at its moment, whatever is written and compacted meanwhile."""
+"""A checkpoint's files hold the data of the moment it was taken, despite later writes and compaction."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def digest(number: int) -> bytes:
 
 
 def churn(engine: LogEngine, model: dict[bytes, bytes], draw: random.Random, count: int) -> None:
-    """Write and remove some of few keys, so that old segments become garbage, and compact."""
+    """Write and remove keys of a small set, so that old segments become garbage, and compact."""
     for _ in range(count):
         key = digest(draw.randrange(200))
         if draw.random() < 0.2:
@@ -53,18 +53,18 @@ def content(engine: LogEngine) -> dict[bytes, bytes | None]:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_copied_files_hold_what_was_stored_at_that_moment(directory: str, seed: int) -> None:
-    draw, place = random.Random(seed), Path(directory)
+    draw, root = random.Random(seed), Path(directory)
     model: dict[bytes, bytes] = {}
-    engine = LogEngine.open(place / "log", segment_bytes_max=SEGMENT_BYTES)
+    engine = LogEngine.open(root / "log", segment_bytes_max=SEGMENT_BYTES)
     engine.system_put(b"fact", b"first")
     churn(engine, model, draw, draw.randrange(2000))
     checkpoint, expected = engine.checkpoint(), dict(model)
     engine.system_put(b"fact", b"second")
-    # Compaction goes on, and would long have deleted the files.
+    # Compaction continues, and without the checkpoint it would have deleted the files.
     churn(engine, model, draw, 2000)
     while not checkpoint.is_durable:
         engine.sync()
-    copy = copied(checkpoint, place / "copy")
+    copy = copied(checkpoint, root / "copy")
     assert content(copy) == expected
     assert dict(copy.system_items()) == {b"fact": b"first"}
     assert copy.damages == []
@@ -83,17 +83,17 @@ def test_copied_files_hold_what_was_stored_at_that_moment(directory: str, seed: 
 
 
 def test_an_engine_without_writes_has_a_checkpoint_too(directory: str) -> None:
-    place = Path(directory)
-    engine = LogEngine.open(place / "log")
+    root = Path(directory)
+    engine = LogEngine.open(root / "log")
     checkpoint = engine.checkpoint()
     assert checkpoint.is_durable
-    copy = copied(checkpoint, place / "copy")
+    copy = copied(checkpoint, root / "copy")
     assert content(copy) == {}
     copy.close()
     engine.close()
 
 
-def test_after_a_failed_sync_it_is_never_durable() -> None:
+def test_checkpoint_is_not_durable_after_a_failed_sync() -> None:
     files = SimFiles(directories=["/data"])
     engine = LogEngine.open("/data/log", files=files)
     engine.put(digest(1), b"name", b"value", 1)

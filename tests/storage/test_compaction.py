@@ -1,4 +1,4 @@
-"""Compaction: which segments it takes, and that nothing it cannot copy keeps it from making room."""
+"""Compaction: which segments it selects, and that a segment it cannot copy does not stop it freeing space."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LAST = b"\xff" * 16
 
 
 def test_small_segments_are_left_alone_where_no_two_fit_into_one() -> None:
-    """Restarts leave small segments behind. With room for a copy of one only, there is nothing to be won."""
+    """Restarts leave small segments behind. With free space for a copy of only one, merging gains nothing."""
     files = SimFiles(capacity_bytes=16 << 20)
     for first in range(0, 60, 5):
         engine = open_log(files, segment_bytes=4 << 20)
@@ -65,8 +65,8 @@ def test_a_segment_is_not_copied_while_it_empties_by_itself(monkeypatch, goes_on
     assert statistics.details["compacted_bytes"] >> 20 == (0 if goes_on else 10)
 
 
-def test_what_was_copied_from_behind_the_marks_does_not_stay_twice() -> None:
-    """After a crash the file that it was copied from is garbage to that extent, and goes like any other."""
+def test_unsynced_tail_copied_after_a_crash_is_not_stored_twice() -> None:
+    """The copied part of the original segment is garbage, and is compacted like any other."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 20)
     for number in range(300):
@@ -81,8 +81,10 @@ def test_what_was_copied_from_behind_the_marks_does_not_stay_twice() -> None:
 
 
 def test_copies_of_many_unproven_segments_are_no_larger_than_other_segments() -> None:
-    """Without syncs a crash leaves any number of unproven segments. One copy for all of them could reach
-    4 GiB, where no record can be written any more: the directory never opened again.
+    """Without syncs, a crash leaves any number of unproven segments.
+
+    One copy for all of them could reach 4 GiB, beyond which no record can be written, and the directory would
+    never open again.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -94,14 +96,16 @@ def test_copies_of_many_unproven_segments_are_no_larger_than_other_segments() ->
     files.kill()
     engine = open_log(files)
     assert contents(engine) == expected
-    made = [size for path, size in segments(files).items() if path not in before]
-    assert len(made) > 10
-    assert max(made) <= SEGMENT_BYTES + 400
+    copy_sizes = [size for path, size in segments(files).items() if path not in before]
+    assert len(copy_sizes) > 10
+    assert max(copy_sizes) <= SEGMENT_BYTES + 400
 
 
-def test_tails_that_cannot_be_copied_do_not_keep_compaction_from_making_room() -> None:
-    """A crash on a full disk leaves a tail to copy when there is room. That was tried first, in a
-    loop without a wait: one step of maintenance took a million tries, and garbage was never freed.
+def test_tails_that_cannot_be_copied_do_not_stop_compaction_from_freeing_space() -> None:
+    """A crash on a full disk leaves a tail that must be copied once there is space.
+
+    Regression: that copy was tried first, in a busy loop. One maintenance step made a million attempts, and
+    garbage was never freed.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -128,8 +132,8 @@ def test_tails_that_cannot_be_copied_do_not_keep_compaction_from_making_room() -
     assert contents(open_log(files)) == expected
 
 
-def test_damaged_segment_that_cannot_be_moved_does_not_keep_compaction_from_making_room() -> None:
-    """It was chosen first, again and again, although the disk had no room for its copy."""
+def test_damaged_segment_that_cannot_be_copied_does_not_stop_compaction() -> None:
+    """Regression: it was always selected first, although the disk had no space for its copy."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(12):
@@ -151,8 +155,9 @@ def test_damaged_segment_that_cannot_be_moved_does_not_keep_compaction_from_maki
 
 
 def test_unreadable_system_value_does_not_keep_compaction_busy_for_ever() -> None:
-    """Its segment has no keys and cannot go. It was chosen again and again, a sync each time, and nothing
-    else was compacted.
+    """Its segment has no keys, but cannot be removed.
+
+    Regression: that segment was selected repeatedly, with a sync each time, and no other was compacted.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -176,16 +181,16 @@ def test_unreadable_system_value_does_not_keep_compaction_busy_for_ever() -> Non
     assert len(files.trace) == steps
 
 
-def test_compaction_hands_over_the_maps_of_the_files_that_it_removes(tmp_path: Path) -> None:
-    def holders(views: Sequence[object]) -> list[int]:
+def test_compaction_passes_the_last_reference_of_removed_maps_to_unmap(tmp_path: Path) -> None:
+    def reference_counts(views: Sequence[object]) -> list[int]:
         return [sys.getrefcount(view) for view in views]
 
     handed: list[int] = []
 
     class Watched(SystemFiles):
         def unmap(self, views: list[Buffer]) -> None:
-            # Nobody else holds them: else the last one to let go would be the event loop.
-            handed.extend(holders(views))
+            # There must be no other reference, or the event loop would be the one to release the map.
+            handed.extend(reference_counts(views))
             super().unmap(views)
 
     engine = LogEngine.open(str(tmp_path / "log"), files=Watched(), segment_bytes_max=1 << 16)
@@ -197,12 +202,13 @@ def test_compaction_hands_over_the_maps_of_the_files_that_it_removes(tmp_path: P
         engine.sync()
     engine.close()
     assert handed
-    assert set(handed) == set(holders([object()]))
+    assert set(handed) == set(reference_counts([object()]))
 
 
 @pytest.mark.deep
-def test_the_removals_of_sessions_go_without_a_comparison(monkeypatch) -> None:
-    """A session's fields go after a minute. Its tombstone goes minutes later, in a sweep of ten seconds."""
+def test_removal_records_of_sessions_are_dropped_without_a_comparison(monkeypatch) -> None:
+    """A session's fields are removed after a minute, and its tombstone minutes later, in a 10-second
+    sweep."""
     seconds, compared, stored = [0], [], []
     monkeypatch.setattr(HandClock, "monotonic_ns", lambda self: seconds[0] * 10**9)
     monkeypatch.setattr(compaction, "Removals", lambda *given: compared.append(1) or Removals(*given))
@@ -213,14 +219,14 @@ def test_the_removals_of_sessions_go_without_a_comparison(monkeypatch) -> None:
 
     for now in range(450):
         seconds[0] = now
-        engine.put_many([(one, b"n", bytes(100)) for one in records(now)])
+        engine.put_many([(key, b"n", bytes(100)) for key in records(now)])
         if now >= 60:
             ended = records(now - 60)
-            engine.put_many([(one, b"n", bytes(80)) for one in ended[:25]])
+            engine.put_many([(key, b"n", bytes(80)) for key in ended[:25]])
             engine.remove_many(ended[25:])
         if now >= 300 and (part := now % 60) < 10:
             old = range(now - part - 300, now - part - 240)
-            engine.remove_many([digest(one * 525 + key) for one in old for key in range(part, 25, 10)])
+            engine.remove_many([digest(second * 525 + key) for second in old for key in range(part, 25, 10)])
         settle(engine, 2)
         stored.append(engine.statistics().stored_bytes)
     statistics = engine.statistics()

@@ -1,4 +1,4 @@
-"""Every engine against a dict: any sequence of calls of the storage contract, reopening included."""
+"""Model-based test of every engine against a dict, with any sequence of storage calls and reopens."""
 
 from __future__ import annotations
 
@@ -77,10 +77,10 @@ class ModelMachine(RuleBasedStateMachine):
         self.take_ticket(self.engine.remove(key), wrote=False)
         self.stored.pop(key, None)
 
-    @rule(gone=st.lists(keys, max_size=8))
-    def remove_many(self, gone: list[bytes]) -> None:
-        self.take_ticket(self.engine.remove_many(gone), wrote=False)
-        for key in gone:
+    @rule(removed=st.lists(keys, max_size=8))
+    def remove_many(self, removed: list[bytes]) -> None:
+        self.take_ticket(self.engine.remove_many(removed), wrote=False)
+        for key in removed:
             self.stored.pop(key, None)
 
     @rule(name=st.sampled_from([b"a", b"b", b"c"]), value=st.binary(max_size=5))
@@ -129,7 +129,7 @@ class ModelMachine(RuleBasedStateMachine):
             assert (status, value) == ((ABSENT, b"") if expected is None else (STORED, expected))
 
     @rule(page=st.integers(1, 12))
-    def look_at_everything(self, page: int) -> None:
+    def check_all_contents(self, page: int) -> None:
         entries = walk(self.engine, page)
         items = [(entry.digest, entry.name, entry.value, entry.space, entry.flags) for entry in entries]
         assert [item[0] for item in items] == sorted({item[0] for item in items})

@@ -1,4 +1,4 @@
-"""The conformance suite catches wrong engines, and an entry point that is no engine is refused."""
+"""The conformance suite catches faulty engines, and an entry point that is not an engine is refused."""
 
 from __future__ import annotations
 

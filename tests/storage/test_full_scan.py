@@ -1,4 +1,4 @@
-"""A full scan returns each lasting key once, and knows the keys ahead, whatever happens between pages."""
+"""A full scan returns each surviving key once, and knows which keys are ahead, despite concurrent changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A read that failed is looked at again: what is rotten is told apart from what was misplaced."""
+"""A record whose read failed is inspected again, to distinguish corruption from other read errors."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ from tests.storage.small_log import FIRST
 
 
 @pytest.mark.parametrize("size", [10, 300_000])
-def test_a_record_is_rotten_if_the_disk_gives_it_and_it_is_damaged(size: int) -> None:
+def test_record_is_corrupt_only_if_it_is_readable_and_damaged(size: int) -> None:
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 22)
     for number in range(4):
         engine.put(digest(number), b"name", bytes([65 + number]) * size)
     content = files.content(FIRST)
-    assert not engine.is_rotten(digest(0)), "it is sound"
+    assert not engine.is_rotten(digest(0)), "it is intact"
     assert not engine.is_rotten(digest(9)), "it is not there"
-    # Its body, its header, and bytes that the disk does not give.
+    # A damaged body, a damaged header, and bytes that the disk cannot read.
     files.flip(FIRST, content.index(b"A" * 10) + 5)
     files.flip(FIRST, content.index(b"B" * 10) - len(b"name") - 48 + 30)
     files.spoil(FIRST, content.index(b"C" * 10), content.index(b"C" * 10) + 1)
     assert [engine.is_rotten(digest(number)) for number in range(4)] == [True, True, False, False]
 
 
-def test_file_cut_under_a_live_engine_is_an_error_of_its_keys(tmp_path: Path) -> None:
-    """Reads go through a memory map, where this would be the death of the process without the guard."""
+def test_file_truncated_under_an_open_engine_makes_its_keys_raise(tmp_path: Path) -> None:
+    """Reads go through a memory map, so without the guard this would crash the process."""
     engine = LogEngine.open(str(tmp_path / "log"))
     for number in range(1000):
         engine.put(digest(number), b"n", b"%d" % number * 50)

@@ -1,4 +1,4 @@
-"""What ``KeyValueEngine`` makes of the errors of a library."""
+"""How ``KeyValueEngine`` translates the errors of the underlying library."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def engine(directory: str) -> Iterator[SqliteEngine]:
     opened.close()
 
 
-def test_engine_has_six_methods_to_write() -> None:
+def test_subclass_must_implement_six_methods() -> None:
     assert KeyValueEngine.__abstractmethods__ == {"connect", "read", "walk", "write", "flush", "disconnect"}
 
 
@@ -57,7 +57,7 @@ def test_full_disk_refuses_one_write_and_another_error_refuses_all(engine: Sqlit
     assert (engine.get(digest(1)), engine.count(1), engine.refuses_writes) == (b"v", 1, True)
 
 
-def test_flush_that_fails_promises_nothing(engine: SqliteEngine) -> None:
+def test_failed_flush_makes_nothing_durable(engine: SqliteEngine) -> None:
     engine.flush = failing(RuntimeError("broken"))
     with pytest.raises(StorageFailed, match="broken"):
         engine.sync()

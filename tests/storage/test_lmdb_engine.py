@@ -1,4 +1,4 @@
-"""What is particular to the engine over LMDB: its map, its errors, its checks, and who may open what."""
+"""Behaviour specific to the LMDB engine: map growth, errors, checksums and format compatibility."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def digest(number: int) -> bytes:
 
 
 def test_map_grows_while_a_batch_is_written(directory: str) -> None:
-    """The batch that hits the limit is done again in a larger map; nobody notices."""
+    """The batch that hits the limit is transparently retried in a larger map."""
     engine = LmdbEngine.open(directory, map_bytes_first=1 << 16)
     for start in range(0, 400, 100):
         engine.put_many([(digest(i), b"n", b"x" * 3000) for i in range(start, start + 100)], 1)
@@ -31,7 +31,7 @@ def test_map_grows_while_a_batch_is_written(directory: str) -> None:
 
 
 def test_map_at_its_limit_refuses_the_batch_whole_and_recovers(directory: str) -> None:
-    """Reads go on, counts are those of what is stored, and room that is given back is used."""
+    """Reads continue, counts match the stored data, and freed space is reused."""
     engine = LmdbEngine.open(directory, map_bytes_first=1 << 16, map_bytes_max=1 << 18)
     engine.put_many([(digest(i), b"n", b"x" * 2000) for i in range(40)], 1)
     with pytest.raises(StorageFull):
@@ -50,12 +50,12 @@ def test_map_at_its_limit_refuses_the_batch_whole_and_recovers(directory: str) -
     [(0, ["StorageFull", "StorageFull", "stored"]), (1 << 40, ["StorageFailed"] * 3)],
     ids=["full disk", "failing disk"],
 )
-def test_write_cut_short_is_a_full_disk_when_there_is_no_room_and_a_failure_otherwise(
+def test_short_write_is_a_full_disk_if_no_space_is_free_and_a_failure_otherwise(
     directory: str, free_bytes: int, answers: list[str]
 ) -> None:
-    """LMDB says "Input/output error" to both. Reads go on; after a failure writes wait for a reopen.
+    """LMDB reports "Input/output error" for both. Reads continue; after a failure, writes need a reopen.
 
-    The short write is made by a limit on the file's size, which is lifted before the last write.
+    A file size limit causes the short write, and is lifted before the last write.
     """
     script = f"""
 import resource
@@ -104,7 +104,7 @@ def corrupt(directory: str) -> LmdbEngine:
     return LmdbEngine.open(directory)
 
 
-def test_rotten_record_is_an_error_everywhere_and_never_absent(corrupt: LmdbEngine) -> None:
+def test_corrupt_record_is_an_error_everywhere_and_never_absent(corrupt: LmdbEngine) -> None:
     assert corrupt.losses == 0
     with pytest.raises(CorruptRecord, match=digest(1).hex()):
         corrupt.get(digest(1))
@@ -122,8 +122,8 @@ def test_rotten_record_is_an_error_everywhere_and_never_absent(corrupt: LmdbEngi
     corrupt.close()
 
 
-def test_rotten_record_is_healed_by_a_write(corrupt: LmdbEngine) -> None:
-    """Counts stay right, since the header that was counted by is whole."""
+def test_corrupt_record_is_repaired_by_a_write(corrupt: LmdbEngine) -> None:
+    """Counts stay correct, because the header that they are based on is intact."""
     with pytest.raises(CorruptRecord):
         corrupt.get(digest(1))
     corrupt.put(digest(1), b"n", b"repaired", 1)
@@ -132,8 +132,8 @@ def test_rotten_record_is_healed_by_a_write(corrupt: LmdbEngine) -> None:
     corrupt.close()
 
 
-def test_record_of_another_key_is_not_taken_for_it(directory: str) -> None:
-    """The check covers the digest: a record that lands under a wrong key is rot, too."""
+def test_record_stored_under_another_key_is_an_error(directory: str) -> None:
+    """The checksum covers the digest, so a record under a wrong key counts as corrupt, too."""
     LmdbEngine.open(directory).close()
     engine = LmdbEngine.open(directory)
     engine.put(digest(1), b"n", b"v")
@@ -149,7 +149,7 @@ def test_record_of_another_key_is_not_taken_for_it(directory: str) -> None:
     engine.close()
 
 
-def test_older_format_opens_and_is_closed_to_its_version(directory: str) -> None:
+def test_older_format_opens_and_is_upgraded(directory: str) -> None:
     engine = LmdbEngine.open(directory)
     engine.put(digest(1), b"n", b"v")
     engine.close()
@@ -201,13 +201,13 @@ def test_missing_package_is_named_with_the_command_that_installs_it(
 
 
 def test_importing_the_engine_does_not_import_lmdb() -> None:
-    """Who does not use it need not have it."""
+    """The lmdb package is needed only by those who use this engine."""
     script = "import sys, sadik.storage.lmdb_engine; sys.exit('lmdb' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
 
 
-def test_a_directory_of_a_version_without_an_index_of_spaces_gets_one(directory: str) -> None:
-    """Also one that such a version has written to since: its keys must not be missing from their space."""
+def test_space_index_is_rebuilt_for_a_directory_of_an_older_version(directory: str) -> None:
+    """Also if a version without the index has written to it since. No key may be missing from its space."""
     engine = LmdbEngine.open(directory)
     engine.put_many([(digest(i), b"n", b"v") for i in range(40)], 1)
     engine.put(digest(7), b"n", b"v", 2)

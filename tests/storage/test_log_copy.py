@@ -1,4 +1,4 @@
-"""The copy of an engine shows the moment at which it began, whatever is written meanwhile."""
+"""A copy of an engine holds the data of the moment it began, despite concurrent writes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def change(engine: MemoryEngine, rng: random.Random, spaces: list[int]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_copy_is_of_its_first_moment(seed: int) -> None:
+def test_copy_holds_the_data_of_the_moment_it_began(seed: int) -> None:
     rng, source = random.Random(seed), MemoryEngine()
     for _ in range(KEYS):
         change(source, rng, [1, 2, 3])
@@ -64,7 +64,7 @@ def test_copy_is_of_its_first_moment(seed: int) -> None:
         assert [found.count(space) for space in (1, 2, 3)] == counts
 
 
-def test_copy_that_fails_lets_the_write_pass() -> None:
+def test_failing_copy_does_not_fail_the_write() -> None:
     source, files = MemoryEngine(), SimFiles()
     source.put(digest(1), b"n", b"old")
     copy = LogCopy(source, LogEngine.open("/copy", files=files))
@@ -76,7 +76,7 @@ def test_copy_that_fails_lets_the_write_pass() -> None:
         copy.step()
 
 
-def test_record_that_cannot_be_read_is_not_left_out(directory: str) -> None:
+def test_unreadable_record_fails_the_copy(directory: str) -> None:
     with closing(SqliteEngine.open_for(EngineSetup("sqlite", directory))) as source:
         keys = in_order(range(3))
         source.put_many([(key, b"n", b"v") for key in keys])

@@ -1,4 +1,4 @@
-"""The log engine when its process or its machine dies, at every kind of step, on the simulated disk."""
+"""The log engine under crashes and power cuts at every kind of disk operation, on the simulated disk."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ FAULTY = (
 
 
 @pytest.mark.parametrize("first", range(0, 60, 20))
-def test_nothing_handed_over_is_lost_by_a_kill_and_nothing_durable_by_a_power_cut(first: int) -> None:
-    """Several lives in a row, each ended at a random step: opening and recovering are among the steps."""
+def test_kill_loses_no_accepted_write_and_power_cut_no_durable_one(first: int) -> None:
+    """Several runs in a row, each crashing at a random step, including those of opening and recovery."""
     for seed in range(first, first + 20):
         files = SimFiles()
-        story = Story(files, seed)
+        scenario = Story(files, seed)
         rng = random.Random(seed)
         for _ in range(4):
             files.crash_before(len(files.trace) + rng.randrange(1, 150), taken=rng.choice(TAKEN))
             try:
-                story.open()
-                story.run(200)
+                scenario.open()
+                scenario.run(200)
             except CrashPoint:
                 pass
             cut = rng.random() < 0.7
@@ -47,19 +47,17 @@ def test_nothing_handed_over_is_lost_by_a_kill_and_nothing_durable_by_a_power_cu
                 files.power_cut(rng)
             else:
                 files.kill()
-            story.check(story.open(), power_cut=cut)
+            scenario.check(scenario.open(), power_cut=cut)
             files.kill()
 
 
 @pytest.mark.parametrize("first", range(0, 40, 20))
 def test_disk_errors_are_refusals_and_lose_nothing(first: int) -> None:
-    """Any operation may fail in any way, some die on top of it; failed syncs lose what they were to make
-    durable.
-    """
+    """Any operation may fail in any way, and some runs also crash. A failed sync loses its dirty data."""
     refusals = 0
     for seed in range(first, first + 20):
         files = SimFiles()
-        story = Story(files, seed)
+        scenario = Story(files, seed)
         rng = random.Random(seed)
         for _ in range(3):
             for _ in range(rng.randrange(1, 5)):
@@ -72,31 +70,31 @@ def test_disk_errors_are_refusals_and_lose_nothing(first: int) -> None:
                 files.inject(Fault(kind, code, "*", rng.randrange(30), times, taken, loses=kind == "sync"))
             if rng.random() < 0.3:
                 files.crash_before(len(files.trace) + rng.randrange(1, 150), taken=rng.choice(TAKEN))
-            refusals += _struggle(story)
+            refusals += _run_despite_refusals(scenario)
             files.clear_faults()
             cut = rng.random() < 0.7
             if cut:
                 files.power_cut(rng)
             else:
                 files.kill()
-            story.check(story.open(), power_cut=cut)
+            scenario.check(scenario.open(), power_cut=cut)
             files.kill()
     assert refusals > 20
 
 
-def _struggle(story: Story) -> int:
-    """Go on through refusals until the engine gives up or the process dies; returns how many there were."""
+def _run_despite_refusals(scenario: Story) -> int:
+    """Continue until the engine fails or the process crashes. Return the number of refusals."""
     refusals = 0
     try:
         while True:
             try:
-                story.open()
+                scenario.open()
                 break
             except StorageError:
                 refusals += 1
         for _ in range(150):
             try:
-                story.run(1)
+                scenario.run(1)
             except StorageFailed:
                 return refusals + 1
             except StorageError:
@@ -107,7 +105,7 @@ def _struggle(story: Story) -> int:
 
 
 def filled(files: SimFiles) -> tuple[LogEngine, dict[bytes, bytes | None]]:
-    """An engine with several sealed segments that are mostly garbage, removals and system values among it."""
+    """An engine with several sealed segments that are mostly garbage, with removals and system values."""
     engine = open_log(files)
     rng = random.Random(5)
     expected: dict[bytes, bytes | None] = {}
@@ -127,7 +125,7 @@ def filled(files: SimFiles) -> tuple[LogEngine, dict[bytes, bytes | None]]:
 
 
 def compact(engine: LogEngine) -> None:
-    """All there is to do, with the syncs it waits for."""
+    """Run all pending maintenance, with the syncs that it waits for."""
     for _ in range(60):
         while engine.maintain(600):
             pass
@@ -152,9 +150,8 @@ def test_compaction_frees_the_garbage_and_changes_nothing() -> None:
 
 @pytest.mark.parametrize("cut", [False, True], ids=["kill", "power cut"])
 def test_crash_at_any_step_of_compaction_changes_nothing(cut: bool) -> None:
-    """Every write, sync, create, rename and removal of whole compactions, with every write torn in several
-    ways.
-    """
+    """Crash at every write, sync, create, rename and removal of a compaction, with writes torn in several
+    ways."""
     files = SimFiles()
     engine, expected = filled(files)
     system = list(engine.system_items())
@@ -178,13 +175,13 @@ def test_crash_at_any_step_of_compaction_changes_nothing(cut: bool) -> None:
         assert contents(engine) == expected, f"died before step {step}"
         assert list(engine.system_items()) == system
         assert engine.losses == 0, engine.damages
-        # What is left can go on from there.
+        # Compaction can continue from the recovered state.
         compact(engine)
         assert contents(engine) == expected, f"died before step {step}, compacted again"
 
 
 def test_delete_racing_compaction_stays_deleted() -> None:
-    """Between any two steps of a compaction a key is removed or written; the copy must not win over that."""
+    """A key is removed or written between two compaction steps. The compacted copy must not override that."""
     for moment in range(0, 60, 3):
         files = SimFiles()
         engine, expected = filled(files)
@@ -202,8 +199,8 @@ def test_delete_racing_compaction_stays_deleted() -> None:
         assert contents(open_log(files)) == expected
 
 
-def test_failed_sync_refuses_writes_and_the_next_open_writes_again_what_it_was_for() -> None:
-    """After a failed sync the system shows pages that are not on the disk and never will be ("fsyncgate")."""
+def test_failed_sync_refuses_writes_and_the_next_open_rewrites_the_unsynced_data() -> None:
+    """After a failed sync, the OS still serves pages that are not on disk and never will be ("fsyncgate")."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"durable")

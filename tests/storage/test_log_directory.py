@@ -1,4 +1,4 @@
-"""A log's directory: only one of ours, of a version that we know, is opened, and by one process."""
+"""Opening a log's directory: only Sadik's own, in a known format version, and by one process."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from tests.storage.small_log import written
 def test_newer_formats_are_refused_untouched() -> None:
     files = SimFiles()
     written(files)
-    for path, place, data in ((f"{DIRECTORY}/FORMAT", 17, b"4"), (f"{DIRECTORY}/FORMAT", 0, b"x")):
+    for path, offset, data in ((f"{DIRECTORY}/FORMAT", 17, b"4"), (f"{DIRECTORY}/FORMAT", 0, b"x")):
         copy = files.fork()
-        copy.damage(path, place, data)
+        copy.damage(path, offset, data)
         before = {path: copy.content(path) for path in copy.paths()}
         with pytest.raises(WrongFormat):
             open_log(copy)
@@ -28,7 +28,7 @@ def test_newer_formats_are_refused_untouched() -> None:
 
 
 @pytest.mark.parametrize("directory", ["/n1/log", "n1/log", "n1"])
-def test_the_name_of_a_directory_given_relatively_is_durable_too(directory: str) -> None:
+def test_directory_given_by_a_relative_path_is_durable_too(directory: str) -> None:
     files = SimFiles()
     engine = LogEngine.open(directory, files=files)
     ticket = engine.put(digest(1), b"n", b"v")
@@ -38,7 +38,7 @@ def test_the_name_of_a_directory_given_relatively_is_durable_too(directory: str)
     assert LogEngine.open(directory, files=files).get(digest(1)) == b"v"
 
 
-def test_opening_a_directory_of_something_else_takes_nothing_away(tmp_path: Path) -> None:
+def test_opening_a_foreign_directory_deletes_nothing(tmp_path: Path) -> None:
     (tmp_path / "thesis.tmp").write_text("years of work")
     with suppress(Exception):
         LogEngine.open(str(tmp_path)).close()

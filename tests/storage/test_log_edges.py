@@ -1,4 +1,4 @@
-"""The log engine where rare things meet; each test tells the cause and the wrong outcome it had."""
+"""Edge cases of the log engine. Each test describes the cause and the wrong outcome that it once had."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ from tests.storage.log_story import Story, contents, digest, open_log, segments
 
 
 @pytest.mark.parametrize("left", [0, 64, 128])
-def test_synced_segment_cut_to_nothing_is_rot(left: int) -> None:
-    """The next segment names it and says how long it was. Taken for a file that never got a record, it was
-    removed in silence, and older values answered.
+def test_synced_segment_truncated_to_nothing_is_corruption(left: int) -> None:
+    """The next segment records its name and length.
+
+    It was mistaken for a file that never got a record and silently removed, so reads returned older values.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -52,8 +53,9 @@ def test_synced_segment_cut_to_nothing_is_rot(left: int) -> None:
 
 
 def test_accepted_loss_of_a_whole_segment_stays_accepted() -> None:
-    """Its numbers are below those of the next log segment. "Everything so far" as the limit rose with each
-    open, and so put all keys in doubt again.
+    """The lost segment's sequence numbers are below those of the next log segment.
+
+    The accepted limit was "everything so far", which rose with each open and made all keys unverified again.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -82,8 +84,9 @@ def test_accepted_loss_of_a_whole_segment_stays_accepted() -> None:
         assert engine.get(digest(1000)) is None
 
 
-def test_sync_while_another_is_out_is_refused() -> None:
-    """It would not cover the names that the one that is out covers, and would report both as done."""
+def test_sync_while_another_is_in_flight_is_refused() -> None:
+    """It would not cover the directory entries that the pending sync covers, yet would report both as
+    done."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"v")
@@ -97,9 +100,10 @@ def test_sync_while_another_is_out_is_refused() -> None:
     assert engine.durable_ticket == 1
 
 
-def test_close_while_a_sync_is_out_vouches_for_nothing() -> None:
-    """The thread may meet an error that nobody hears of, and a second sync would not see it again: so there
-    is no footer, and the next open copies and syncs.
+def test_close_while_a_sync_is_in_flight_claims_no_durability() -> None:
+    """The sync thread may hit an error that is never reported, and a second sync would not see it again.
+
+    So no footer is written, and the next open copies and syncs the tail.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -113,9 +117,8 @@ def test_close_while_a_sync_is_out_vouches_for_nothing() -> None:
 
 
 def test_marks_and_footers_that_would_pass_4_gib_are_left_out(tmp_path: Path) -> None:
-    """Both are best effort. At the very end of the largest segment the sync's report ended in an
-    OverflowError.
-    """
+    """Both are best effort. At the very end of the largest segment, completing a sync raised
+    OverflowError."""
     log = Log(
         str(tmp_path),
         files=SystemFiles(),
@@ -132,10 +135,9 @@ def test_marks_and_footers_that_would_pass_4_gib_are_left_out(tmp_path: Path) ->
     writer.file.close()
 
 
-def test_full_disk_after_a_failed_sync_still_makes_durable_what_the_open_found() -> None:
-    """The pages pass for clean, so that a sync of them does nothing. They are written over themselves, which
-    takes no room.
-    """
+def test_open_on_a_full_disk_after_a_failed_sync_makes_the_recovered_data_durable() -> None:
+    """The pages count as clean, so syncing them does nothing. They are rewritten in place, which needs no
+    space."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"old")
@@ -154,8 +156,8 @@ def test_full_disk_after_a_failed_sync_still_makes_durable_what_the_open_found()
     assert contents(open_log(files)) == {digest(1): b"new"}
 
 
-def test_tail_that_the_disk_will_not_give_is_not_written_over() -> None:
-    """The bytes that cannot be read are zeros to the reader, and stay on the disk as they are."""
+def test_unreadable_tail_is_not_overwritten() -> None:
+    """The reader treats unreadable bytes as zeros, but they stay unchanged on the disk."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 16)
     for number in range(6):
@@ -173,24 +175,23 @@ def test_tail_that_the_disk_will_not_give_is_not_written_over() -> None:
             assert engine.get(digest(number)) == b"%d" % number * 5000
 
 
-def test_lives_on_a_disk_without_room_lose_nothing_that_an_open_has_found() -> None:
-    """Full disks, failed syncs, deaths and power cuts together; each open promises that all it found is
-    durable.
-    """
+def test_restarts_on_a_full_disk_lose_nothing_that_an_open_has_recovered() -> None:
+    """Combines full disks, failed syncs, crashes and power cuts. Each open makes all that it recovers
+    durable."""
     refused = 0
     for seed in range(10):
         files = SimFiles()
-        story = Story(files, seed)
+        scenario = Story(files, seed)
         rng = random.Random(seed)
-        for life in range(5):
-            if life:
+        for restart in range(5):
+            if restart:
                 used = sum(len(files.content(path)) for path in files.paths())
                 files.capacity_bytes = used + rng.choice((0, 0, 60, 500, 5000, 20_000))
             if rng.random() < 0.4:
                 files.inject(Fault("sync", errno.EIO, skip=rng.randrange(30), loses=True))
             if rng.random() < 0.5:
                 files.crash_before(len(files.trace) + rng.randrange(1, 200), taken=rng.choice((0, 1, 48)))
-            refused += _live(story)
+            refused += _run_process(scenario)
             files.clear_faults()
             cut = rng.random() < 0.7
             if cut:
@@ -199,20 +200,20 @@ def test_lives_on_a_disk_without_room_lose_nothing_that_an_open_has_found() -> N
                 files.kill()
             if rng.random() < 0.5:
                 files.capacity_bytes = 1 << 40
-            story.check(story.open(), power_cut=cut)
+            scenario.check(scenario.open(), power_cut=cut)
             files.kill()
     assert refused > 100
 
 
-def _live(story: Story) -> int:
-    """One life of the process, until it dies, gives up or is old; returns how many writes were refused."""
+def _run_process(scenario: Story) -> int:
+    """Run the process until it crashes, fails or has done its steps. Return the number of refused writes."""
     refused = 0
     with suppress(CrashPoint, StorageFailed):
-        story.open()
-        story.note_durable()
+        scenario.open()
+        scenario.note_durable()
         for _ in range(150):
             try:
-                story.run(1)
+                scenario.run(1)
             except StorageFailed:
                 raise
             except StorageError:
@@ -220,8 +221,8 @@ def _live(story: Story) -> int:
     return refused
 
 
-class Lingering:
-    """A view whose end takes its time, as that of a big removed file's last map does."""
+class SlowToRelease:
+    """A view that is slow to release, like the last map of a large removed file."""
 
     def __init__(self) -> None:
         self.may_end = threading.Event()
@@ -232,9 +233,9 @@ class Lingering:
         self.ended.set()
 
 
-def test_end_of_a_removed_files_map_does_not_hold_up_the_caller() -> None:
-    """The system frees the file's blocks with it: 0.3 s were seen, in which a node answered nobody."""
-    view = Lingering()
+def test_unmapping_a_removed_file_does_not_block_the_caller() -> None:
+    """The OS frees the file's blocks then. That once took 0.3 s, during which a node served no request."""
+    view = SlowToRelease()
     may_end, ended = view.may_end, view.ended
     views: list[object] = [view]
     del view

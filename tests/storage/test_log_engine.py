@@ -1,6 +1,4 @@
-"""The log engine's own promises beyond the contract: bytes on disk, full disks, marks, spaces, memory and
-what an open costs.
-"""
+"""The log engine's guarantees beyond the storage contract: segments, full disks, spaces and memory use."""
 
 from __future__ import annotations
 
@@ -34,8 +32,8 @@ LAST = b"\xff" * 16
 # Segments.
 
 
-def test_opening_always_begins_a_new_segment_and_only_at_the_first_write() -> None:
-    """What an earlier run may have half written is never added to."""
+def test_open_begins_a_new_segment_but_only_at_the_first_write() -> None:
+    """A segment that an earlier run may have half written is never appended to."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"v")
@@ -67,7 +65,7 @@ def test_batch_larger_than_a_segment_gets_a_file_of_its_own_size() -> None:
 
 
 def test_unproven_tail_is_bounded_by_the_marks() -> None:
-    """After a crash only what no sync covered is written again, not the whole segment."""
+    """After a crash, only the unsynced tail is rewritten, not the whole segment."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 20)
     for number in range(500):
@@ -87,7 +85,7 @@ def test_unproven_tail_is_bounded_by_the_marks() -> None:
 
 
 def test_full_disk_refuses_writes_keeps_reading_and_recovers_by_compaction() -> None:
-    """Room is kept back, so that the garbage can be compacted away; then writes go on by themselves."""
+    """A reserve lets compaction free the garbage, and then writes resume on their own."""
     files = SimFiles(capacity_bytes=60_000)
     engine = open_log(files, reserve=10_000)
     written = 0
@@ -125,7 +123,7 @@ def dead_batch(engine: LogEngine, numbers: range, flags: bytes) -> int:
 
 
 def test_keys_can_be_deleted_on_a_full_disk() -> None:
-    """A client's delete is a write, too: it may take half of the room that is kept for compaction."""
+    """A client's delete is a write, too. It may use half of the reserve for compaction."""
     files = SimFiles(capacity_bytes=400_000)
     engine = open_log(files, reserve=20_000)
     count = 0
@@ -149,7 +147,7 @@ def test_keys_can_be_deleted_on_a_full_disk() -> None:
     engine.put(digest(count), b"n", b"room again")
 
 
-def test_disk_without_any_room_still_opens_for_reading() -> None:
+def test_completely_full_disk_still_opens_for_reading() -> None:
     files = SimFiles()
     engine = open_log(files)
     for number in range(30):
@@ -166,13 +164,13 @@ def test_disk_without_any_room_still_opens_for_reading() -> None:
     settle(engine)
     expected[digest(1)] = b"v"
     assert contents(engine) == expected
-    # The active one and two copies, for together they are larger than a segment may be.
+    # The active segment and two copies, because one copy would exceed the segment size.
     assert sum(path.endswith(".segment") for path in files.paths()) == 3
     files.power_cut(random.Random(0), "none")
     assert contents(open_log(files)) == expected
 
 
-def test_disk_without_any_room_makes_durable_what_it_found() -> None:
+def test_open_on_a_completely_full_disk_makes_the_recovered_data_durable() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"v")
@@ -184,8 +182,8 @@ def test_disk_without_any_room_makes_durable_what_it_found() -> None:
     assert contents(open_log(files)) == {digest(1): b"v"}
 
 
-def test_limit_on_file_size_refuses_and_is_over_when_it_is_lifted(tmp_path: Path) -> None:
-    """A real file that hits a real limit: the system writes a part first and fails on the rest."""
+def test_file_size_limit_refuses_writes_until_it_is_lifted(tmp_path: Path) -> None:
+    """With a real file and a real limit, the OS writes a part first and fails on the rest."""
     engine = LogEngine.open(str(tmp_path / "log"))
     engine.put(digest(1), b"n", b"first")
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -203,7 +201,7 @@ def test_limit_on_file_size_refuses_and_is_over_when_it_is_lifted(tmp_path: Path
     engine.close()
 
 
-def test_too_many_open_files_refuse_and_pass() -> None:
+def test_too_many_open_files_refuses_writes_only_temporarily() -> None:
     files = SimFiles()
     engine = open_log(files)
     files.inject(Fault("create", errno.EMFILE, "*.segment", times=2))
@@ -230,7 +228,7 @@ def test_failed_roll_back_refuses_writes_until_reopened() -> None:
     assert contents(open_log(files)) == {digest(1): b"v"}
 
 
-def test_sync_that_ends_after_a_failed_roll_back_lets_no_write_in() -> None:
+def test_sync_that_ends_after_a_failed_rollback_does_not_reenable_writes() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"v")
@@ -248,7 +246,7 @@ def test_sync_that_ends_after_a_failed_roll_back_lets_no_write_in() -> None:
     assert len(files.trace) == before
 
 
-def test_numbers_that_fit_no_field_are_the_callers_fault() -> None:
+def test_out_of_range_space_number_is_an_invalid_request() -> None:
     engine = open_log(SimFiles())
     for space in (-1, 1 << 32):
         with pytest.raises(InvalidRequest):
@@ -264,8 +262,8 @@ def test_numbers_that_fit_no_field_are_the_callers_fault() -> None:
 # System table and accepted loss.
 
 
-def test_system_values_that_may_all_be_lost_are_an_error() -> None:
-    """A disk that refused to read the only segment made a node begin anew, as if it had just been born."""
+def test_possibly_lost_system_table_is_an_error() -> None:
+    """Regression: when the only segment was unreadable, a node started as if it were new."""
     files = SimFiles()
     engine = open_log(files)
     engine.system_put(b"layout", b"value")
@@ -316,11 +314,11 @@ def test_unreadable_system_value_is_an_error_not_an_older_one() -> None:
         engine.system_put(b"bucket", bytes((1 << 20) + 1))
 
 
-# What it costs.
+# Costs.
 
 
 def test_index_and_open_stay_within_their_memory(tmp_path: Path) -> None:
-    """At most 48 bytes a key by the tables' own count (measured as resident memory by the benchmarks)."""
+    """At most 48 bytes per key, by the tables' own count. The benchmarks measure resident memory."""
     engine = LogEngine.open(str(tmp_path / "log"))
     for first in range(0, 40_000, 1000):
         engine.put_many([(digest(number), b"", b"v") for number in range(first, first + 1000)])
@@ -329,10 +327,10 @@ def test_index_and_open_stay_within_their_memory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shared", [0, 8], ids=["keys", "elements"])
-def test_the_index_shrinks_when_keys_have_gone(tmp_path: Path, shared: int) -> None:
-    """The keys go in the order of their digests, as collection removes them."""
-    engine, chance = LogEngine.open(str(tmp_path / "log"), partitions=2), random.Random(1)
-    keys = [bytes(shared) + chance.randbytes(16 - shared) for _ in range(20_000)]
+def test_index_shrinks_when_keys_are_removed(tmp_path: Path, shared: int) -> None:
+    """The keys are removed in the order of their digests, as garbage collection does."""
+    engine, rng = LogEngine.open(str(tmp_path / "log"), partitions=2), random.Random(1)
+    keys = [bytes(shared) + rng.randbytes(16 - shared) for _ in range(20_000)]
     engine.put_many([(key, b"", key) for key in keys])
     kept, gone = sorted(keys[:2000]), sorted(keys[2000:])
     for first in range(0, len(gone), 1000):
@@ -358,7 +356,7 @@ def test_real_files_behave_as_the_simulated_ones(tmp_path: Path) -> None:
     settle(engine)
     expected = [b"%d" % turn * 9 for turn in range(1900, 2000)]
     assert engine.get_many([digest(number) for number in range(100)]) == expected
-    # As a kill leaves it: no footer, no close; only the lock is given back.
+    # Simulate a kill: no footer and no close, and only the lock is released.
     engine._lock.release()
     second = LogEngine.open(path, partitions=64)
     assert second.get_many([digest(number) for number in range(100)]) == expected

@@ -1,4 +1,4 @@
-"""A log's segments and sync rounds: what is called durable was synced, and a failed write leaves no trace."""
+"""A log's segments and sync rounds: durable means synced, and a failed write leaves no trace."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_round_covers_what_was_written_before_it_began(log: Log, files: SimFiles
     assert files.durable_content(PATH)[DATA_START:] == b"beforebehind"
 
 
-def test_nothing_new_needs_no_round(log: Log) -> None:
+def test_no_sync_round_begins_without_new_writes(log: Log) -> None:
     SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     while (run := log.begin_round()) is not None:
         assert log.begun_rounds < 4
@@ -69,8 +69,8 @@ def test_nothing_new_needs_no_round(log: Log) -> None:
 @pytest.mark.parametrize(
     ("code", "error"), [(errno.ENOSPC, StorageFull), (errno.EDQUOT, StorageFull), (errno.EIO, StorageError)]
 )
-def test_failed_write_is_cut_off(log: Log, files: SimFiles, code: int, error: type[StorageError]) -> None:
-    """The next one begins where this one did."""
+def test_failed_write_is_truncated(log: Log, files: SimFiles, code: int, error: type[StorageError]) -> None:
+    """The next write begins where the failed one did."""
     writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     write(writer, b"kept")
     files.inject(Fault("write", code, taken=3))
@@ -82,7 +82,7 @@ def test_failed_write_is_cut_off(log: Log, files: SimFiles, code: int, error: ty
     assert files.content(PATH)[DATA_START:] == b"kept, too"
 
 
-def test_write_that_cannot_be_cut_off_may_be_there(log: Log, files: SimFiles) -> None:
+def test_write_whose_rollback_fails_may_be_applied(log: Log, files: SimFiles) -> None:
     writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     files.inject(Fault("write", errno.EIO, taken=3))
     files.inject(Fault("truncate", errno.EIO))
@@ -91,8 +91,8 @@ def test_write_that_cannot_be_cut_off_may_be_there(log: Log, files: SimFiles) ->
     assert failure.value.maybe_applied
 
 
-def test_segment_that_cannot_be_made_leaves_no_file_and_uses_its_number_up(log: Log, files: SimFiles) -> None:
-    """A file of that number may come back from the disk: another one must not be taken for it."""
+def test_failed_segment_creation_leaves_no_file_and_consumes_its_number(log: Log, files: SimFiles) -> None:
+    """A file of that number may reappear after a crash, and must not be confused with a later segment."""
     files.inject(Fault("write", errno.ENOSPC))
     with pytest.raises(StorageFull, match="no space for a new segment"):
         SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
@@ -114,8 +114,10 @@ def test_segment_is_sealed_once_its_footer_is_durable(log: Log) -> None:
     assert log.writers == log.sealing == []
 
 
-def test_damage_is_counted_whole_and_kept_in_part(log: Log, caplog: pytest.LogCaptureFixture) -> None:
-    """A rotten disk must fill neither memory nor the log file."""
+def test_all_damage_is_counted_but_few_reports_are_kept_and_logged(
+    log: Log, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A corrupt disk must fill neither memory nor the log file."""
     for offset in range(DAMAGES_KEPT + 5):
         log.damage(Damage(3, offset, 2, "a record failed its checksum when it was read"))
     assert (log.losses, log.corrupt_records, log.corrupt_bytes) == (1005, 1005, 2010)

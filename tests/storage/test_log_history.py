@@ -1,7 +1,7 @@
-"""Bugs of other logs of this design, each as a test: what happened there must not happen here.
+"""Regression tests for the bugs of other log-structured stores of this design.
 
-The numbers are those of the list of lessons from Bitcask's history (deletes that came back, merges that lost
-data, locks that stuck).
+The numbers are those of the list of lessons from Bitcask's history (resurrected deletes, merges that lost
+data, stale locks).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ KEY = digest(1)
 
 
 def fill(engine: LogEngine, files: SimFiles, count: int = 60, *, first: int = 100) -> None:
-    """Other keys, enough to begin the next segment."""
+    """Write other keys, enough to begin the next segment."""
     for number in range(count):
         engine.put(digest(first + number), b"n", bytes(100))
 
@@ -32,10 +32,10 @@ def segments(files: SimFiles) -> list[str]:
 
 
 def test_1_removal_is_kept_while_an_older_file_may_hold_the_value() -> None:
-    """Partial merges dropped tombstones whose value lay in a file that was not merged; restart brought the
-    key back.
+    """Partial merges dropped tombstones whose value was in an unmerged file, so a restart resurrected the
+    key.
 
-    Here the removal's own segment becomes garbage and is compacted, the value's segment is not touched.
+    Here the removal's own segment becomes garbage and is compacted, and the value's segment is not touched.
     """
     files = SimFiles()
     engine = open_log(files)
@@ -55,7 +55,8 @@ def test_1_removal_is_kept_while_an_older_file_may_hold_the_value() -> None:
 
 
 def test_2_copy_made_by_compaction_never_wins_over_a_later_delete() -> None:
-    """A merged copy lay in a file of higher number than the delete; on reopening the higher number won."""
+    """A merged copy was in a file with a higher number than the delete, and on reopening the higher number
+    won."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(KEY, b"n", b"value")
@@ -73,9 +74,7 @@ def test_2_copy_made_by_compaction_never_wins_over_a_later_delete() -> None:
 
 
 def test_3_removals_do_not_pile_up() -> None:
-    """Tombstones that could never be dropped kept the disk from shrinking, here with keys that stay in front
-    of them.
-    """
+    """Tombstones that could never be dropped kept the disk from shrinking. Here older keys stay live."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(30):
@@ -94,7 +93,7 @@ def test_3_removals_do_not_pile_up() -> None:
 
 
 def test_4_reading_never_writes() -> None:
-    """Expiry found by a read deleted the key, and with it a newer write. Reads here leave the disk alone."""
+    """A read that found an expired value deleted the key, and with it a newer write."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(KEY, b"n", b"v")
@@ -107,8 +106,8 @@ def test_4_reading_never_writes() -> None:
     assert len(files.trace) == before
 
 
-def test_5_records_that_fail_their_check_never_stop_the_start() -> None:
-    """Keys loaded from entries with a bad check crashed the start."""
+def test_5_records_with_a_bad_checksum_never_prevent_opening() -> None:
+    """Keys loaded from entries with a bad checksum crashed the startup."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(20):
@@ -118,8 +117,8 @@ def test_5_records_that_fail_their_check_never_stop_the_start() -> None:
     rng = random.Random(5)
     for _ in range(60):
         copy = files.fork()
-        for place in rng.sample(range(len(copy.content(path))), 20):
-            copy.damage(path, place, rng.randbytes(1))
+        for offset in rng.sample(range(len(copy.content(path))), 20):
+            copy.damage(path, offset, rng.randbytes(1))
         if rng.random() < 0.7:
             copy.remove(path.replace(".segment", ".keydir"))
         engine = open_log(copy)
@@ -128,7 +127,7 @@ def test_5_records_that_fail_their_check_never_stop_the_start() -> None:
 
 
 def test_6_zero_filled_tail_ends_the_log() -> None:
-    """Zeros decoded as a record with an empty key, again and again, and the start never ended."""
+    """Zeros were decoded as endless records with an empty key, so the startup never finished."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(KEY, b"n", b"v")
@@ -140,10 +139,9 @@ def test_6_zero_filled_tail_ends_the_log() -> None:
 
 
 @pytest.mark.parametrize("around", [-1, 0, 1, 47, 48, 49])
-def test_7_file_that_ends_with_a_read_piece_is_read_to_its_end(around: int) -> None:
-    """A file of exactly one piece was cut short: a full read was taken for "more", the next one for the
-    end.
-    """
+def test_7_file_that_ends_at_a_chunk_boundary_is_read_to_its_end(around: int) -> None:
+    """A file of exactly one chunk was cut short: a full read was taken for "more", the next one for the
+    end."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=4 * CHUNK_BYTES)
     engine.put(KEY, b"", bytes(CHUNK_BYTES - 48 + around))
@@ -159,18 +157,20 @@ def test_7_file_that_ends_with_a_read_piece_is_read_to_its_end(around: int) -> N
 
 
 def test_8_clock_that_goes_back_loses_no_write() -> None:
-    """Files and entries were ordered by wall time; after a step back newer writes lost."""
+    """Files and entries were ordered by wall time, so newer writes lost after the clock stepped back."""
 
-    class Falling(HandClock):
+    class BackwardClock(HandClock):
         now = 1_700_000_000_000
 
         def wall_ms(self) -> int:
-            Falling.now -= 3_600_000
-            return Falling.now
+            BackwardClock.now -= 3_600_000
+            return BackwardClock.now
 
     files = SimFiles()
     for turn in range(5):
-        engine = LogEngine.open(DIRECTORY, files=files, clock=Falling(), partitions=1, segment_bytes_max=4096)
+        engine = LogEngine.open(
+            DIRECTORY, files=files, clock=BackwardClock(), partitions=1, segment_bytes_max=4096
+        )
         for number in range(50):
             engine.put(digest(number), b"n", b"turn %d" % turn)
         files.kill()
@@ -178,10 +178,8 @@ def test_8_clock_that_goes_back_loses_no_write() -> None:
     assert set(contents(engine).values()) == {b"turn 4"}
 
 
-def test_9_lock_of_a_dead_process_is_no_lock() -> None:
-    """Lock files with process numbers locked directories out for ever; here the system gives the lock
-    back.
-    """
+def test_9_lock_of_a_dead_process_is_released() -> None:
+    """Lock files with process ids locked directories forever. Here the OS releases the lock."""
     files = SimFiles()
     engine = open_log(files)
     with pytest.raises(DirectoryLocked):
@@ -198,9 +196,8 @@ def test_9_lock_of_a_dead_process_is_no_lock() -> None:
 
 @pytest.mark.parametrize("kind", ["create", "write", "read", "remove", "rename"])
 def test_10_failed_compaction_deletes_nothing_and_is_tried_again(kind: str) -> None:
-    """The inputs of a merge that had failed were deleted; files and locks leaked; one file was merged again
-    and again.
-    """
+    """The inputs of a failed merge were deleted, files and locks leaked, and one file was merged
+    repeatedly."""
     files = SimFiles()
     engine = open_log(files)
     for turn in range(120):
@@ -217,7 +214,7 @@ def test_10_failed_compaction_deletes_nothing_and_is_tried_again(kind: str) -> N
     files.clear_faults()
     settle(engine)
     assert contents(engine) == expected
-    # What was not readable once is kept until the next open has looked at it again.
+    # A segment that was unreadable once stays quarantined until the next open has checked it again.
     assert bool(engine.statistics().quarantined_segments) == (kind == "read")
     assert kind == "read" or len(segments(files)) < before
     settled = len(files.trace)
@@ -227,10 +224,9 @@ def test_10_failed_compaction_deletes_nothing_and_is_tried_again(kind: str) -> N
     assert contents(open_log(files)) == expected
 
 
-def test_11_scan_that_is_left_off_holds_nothing() -> None:
-    """A fold that was killed left the index frozen: later folds hung and memory doubled. A scan here is one
-    call.
-    """
+def test_11_abandoned_scan_holds_no_resources() -> None:
+    """A killed fold left the index frozen, so later folds hung and memory doubled. Here a scan is one
+    call."""
     files = SimFiles()
     engine = open_log(files)
     fill(engine, files, 50)
@@ -264,9 +260,7 @@ def test_12_open_that_failed_can_be_tried_again(kind: str) -> None:
 
 
 def test_r1_deleted_key_stays_deleted_when_the_old_file_was_active_in_a_crash() -> None:
-    """A file without a proper end could not be opened for a look, which merge read as "gone": it dropped the
-    tombstone.
-    """
+    """A merge could not open a file without a proper end, treated it as gone, and dropped the tombstone."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(KEY, b"n", b"old")
@@ -287,7 +281,7 @@ def test_r1_deleted_key_stays_deleted_when_the_old_file_was_active_in_a_crash() 
 
 
 def test_r2_damaged_length_field_does_not_end_the_reading_of_a_file() -> None:
-    """4 bytes of record 10's size were flipped: 99 of 100 were readable, merge kept 9."""
+    """With 4 bytes of record 10's size flipped, 99 of 100 records were readable, but a merge kept only 9."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 16)
     for number in range(100):
@@ -310,9 +304,8 @@ def test_r2_damaged_length_field_does_not_end_the_reading_of_a_file() -> None:
 
 
 def test_r3_many_damaged_records_do_not_end_the_reading_of_a_file() -> None:
-    """After 20 bad checks the scan gave up in silence, merge took that for success and left no data file at
-    all.
-    """
+    """After 20 bad checksums the scan silently gave up. A merge took that for success and left no data
+    file."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 16)
     for number in range(100):
@@ -335,10 +328,9 @@ def test_r3_many_damaged_records_do_not_end_the_reading_of_a_file() -> None:
         ]
 
 
-def test_r4_no_value_means_deleted() -> None:
-    """A value that began with the tombstone's word read as "not found". Removal is a flag of the record
-    here.
-    """
+def test_r4_no_value_is_mistaken_for_a_tombstone() -> None:
+    """A value that began with the tombstone marker read as "not found". Here removal is a flag of the
+    record."""
     files = SimFiles()
     engine = open_log(files)
     values = [b"", b"bitcask_tombstone", b"bitcask_tombstone2", bytes(48), b"SADIKSEG", b"\0\1\2"]
@@ -371,9 +363,8 @@ def test_r5_what_is_called_durable_was_synced() -> None:
 
 
 def test_failed_write_does_not_shift_later_ones() -> None:
-    """Appending by mode instead of by offset, a part of a failed write stayed, and all later offsets were
-    wrong.
-    """
+    """With append mode instead of explicit offsets, a failed write left a part that shifted all later
+    offsets."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(KEY, b"n", b"first")

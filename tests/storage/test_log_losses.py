@@ -1,4 +1,4 @@
-"""What is lost is an error until it is accepted, takes no room for ever, and excuses no later loss."""
+"""Lost data is an error until the loss is accepted. It does not leak space, or excuse a later loss."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.storage.log_story import DIRECTORY, digest, open_log, segments, settl
 
 
 def header_of(files: SimFiles, path: str, number: int, nth: int = 0) -> int:
-    """Where a key's record begins."""
+    """Return the offset at which a key's record begins."""
     at = -1
     for _ in range(nth + 1):
         at = files.content(path).index(digest(number), at + 1)
@@ -24,7 +24,7 @@ def header_of(files: SimFiles, path: str, number: int, nth: int = 0) -> int:
 
 
 def churn(engine: LogEngine, turns: int) -> int:
-    """Keys come and go for good, as those with a time to live do; returns the log's size afterwards."""
+    """Write keys and remove them permanently, as TTLs do. Return the log's size afterwards."""
     for turn in range(turns):
         for number in range(30):
             engine.put(digest(10_000 + turn * 30 + number), b"n", b"v" * 40)
@@ -36,7 +36,7 @@ def churn(engine: LogEngine, turns: int) -> int:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_accepted_loss_lets_the_damaged_file_go_after_a_restart_too(restart: bool) -> None:
+def test_accepted_loss_lets_the_damaged_file_be_deleted_even_after_a_restart(restart: bool) -> None:
     files = SimFiles()
     engine = open_log(files)
     for number in range(12):
@@ -59,22 +59,22 @@ def test_accepted_loss_lets_the_damaged_file_go_after_a_restart_too(restart: boo
     assert churn(engine, 60) < 16_000
 
 
-@pytest.mark.parametrize("rot", [False, True])
-def test_a_damaged_header_does_not_keep_removals_for_ever(rot: bool) -> None:
+@pytest.mark.parametrize("is_corrupt", [False, True])
+def test_a_damaged_header_does_not_keep_removals_for_ever(is_corrupt: bool) -> None:
     files = SimFiles()
     engine = open_log(files)
     for number in range(12):
         engine.put(digest(number), b"n", b"value %d" % number)
     engine.close()
     path = min(segments(files))
-    if rot:
+    if is_corrupt:
         files.flip(path, header_of(files, path, 3) + 30)
     engine = open_log(files)
-    if rot:
+    if is_corrupt:
         with pytest.raises(CorruptRecord):
             engine.get(digest(3))
     settle(engine)
-    # Another replica brings it back.
+    # Another replica repairs the key.
     engine.put(digest(3), b"n", b"repaired")
     sizes = [churn(engine, 20) for _ in range(3)]
     engine.close()
@@ -99,7 +99,7 @@ def test_a_loss_that_comes_after_an_accepted_one_is_not_accepted() -> None:
     assert engine.in_doubt
     engine.accept_loss()
     files.kill()
-    # Another sector goes.
+    # Another sector is damaged.
     files.flip(path, header_of(files, path, 8, 1) + 30)
     engine = open_log(files)
     with pytest.raises(CorruptRecord):
@@ -128,7 +128,7 @@ def test_a_file_without_a_header_does_not_keep_removals_once_the_loss_is_accepte
     assert not open_log(files).in_doubt
 
 
-def test_a_damaged_mark_costs_nothing() -> None:
+def test_damaged_sync_mark_loses_no_data() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"v")
@@ -147,7 +147,7 @@ def test_a_damaged_mark_costs_nothing() -> None:
     assert engine.statistics().quarantined_segments == 0
 
 
-def test_a_removal_in_an_unreadable_place_still_hides() -> None:
+def test_removal_with_a_damaged_header_still_hides_the_older_value() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"n", b"old")
@@ -172,7 +172,7 @@ def test_a_removal_in_an_unreadable_place_still_hides() -> None:
     assert open_log(files).get(digest(1)) is None
 
 
-def test_a_system_value_that_rots_under_a_running_engine_is_written_again() -> None:
+def test_system_value_corrupted_under_a_running_engine_is_rewritten() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.system_put(b"layout", b"a value of the system table")
@@ -187,9 +187,11 @@ def test_a_system_value_that_rots_under_a_running_engine_is_written_again() -> N
     assert list(open_log(files).system_items()) == [(b"layout", b"a value of the system table")]
 
 
-def test_a_full_disk_gets_room_again_from_what_is_garbage() -> None:
-    """Below 40 % of each segment it was left where it was: overwriting the same keys, on a disk with room for
-    1.4 times all of them, was refused for good at the first full disk, with a fifth of the log garbage.
+def test_full_disk_recovers_space_from_segments_with_little_garbage() -> None:
+    """Regression: segments with less than 40 % garbage were never compacted.
+
+    On a disk of 1.4 times the live data, overwrites were refused permanently once it had filled up, although
+    a fifth of the log was garbage.
     """
     files = SimFiles()
 
@@ -210,6 +212,6 @@ def test_a_full_disk_gets_room_again_from_what_is_garbage() -> None:
         while True:
             engine.put(rng.choice(keys), b"n", bytes(1000))
     settle(engine)
-    figures = engine.statistics()
-    assert figures.live_bytes < 0.85 * figures.stored_bytes
+    statistics = engine.statistics()
+    assert statistics.live_bytes < 0.85 * statistics.stored_bytes
     engine.put(keys[0], b"n", b"room again")

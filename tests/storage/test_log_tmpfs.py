@@ -1,6 +1,4 @@
-"""The log engine on a real file system of one mebibyte, filled to the last byte: what the simulated disk
-models must be what a real one does.
-"""
+"""The log engine on a real file system of 1 MiB, filled to the last byte, to validate the simulated disk."""
 
 from __future__ import annotations
 
@@ -23,21 +21,21 @@ VALUE = 900
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of its own; skips where mounting is not permitted."""
+    """Mount a private tmpfs, or skip the test if mounting is not permitted."""
     mount, unmount = shutil.which("mount"), shutil.which("umount")
     if mount is None or unmount is None:
         pytest.skip("there is no mount")
-    made = tmp_path / "disk"
-    made.mkdir()
-    command = [mount, "-t", "tmpfs", "-o", f"size={SIZE}", "none", str(made)]
+    mount_point = tmp_path / "disk"
+    mount_point.mkdir()
+    command = [mount, "-t", "tmpfs", "-o", f"size={SIZE}", "none", str(mount_point)]
     done = subprocess.run(command, capture_output=True)
     if done.returncode:
         pytest.skip("mounting is not permitted")
     try:
-        yield made
+        yield mount_point
     finally:
-        # Lazily: a map that a failed test still holds must not keep it.
-        subprocess.run([unmount, "-l", str(made)], check=True)
+        # Unmount lazily, because a failed test may still hold a map.
+        subprocess.run([unmount, "-l", str(mount_point)], check=True)
 
 
 def open_engine(disk: Path, reserve_bytes: int = 0) -> LogEngine:
@@ -49,7 +47,7 @@ def value(number: int) -> bytes:
 
 
 def fill(engine: LogEngine, first: int = 0) -> int:
-    """Put until the disk is full, singly and in batches by turns; returns the first number not stored."""
+    """Alternate single puts and batches until the disk is full. Return the first number not stored."""
     number = first
     with suppress(StorageFull):
         while True:
@@ -69,10 +67,10 @@ def expected(stop: int) -> dict[bytes, bytes | None]:
 
 
 @pytest.mark.parametrize("reserve_bytes", [0, 1 << 17])
-def test_full_disk_refuses_whole_writes_and_they_resume_when_there_is_room(
+def test_full_disk_refuses_whole_writes_and_they_resume_when_space_is_freed(
     disk: Path, reserve_bytes: int
 ) -> None:
-    """A refused batch leaves nothing, reads go on, and room given back is used without an open."""
+    """A refused batch leaves nothing behind, reads continue, and freed space is used without a reopen."""
     filler = disk / "filler"
     filler.write_bytes(bytes(SIZE // 2))
     engine = open_engine(disk, reserve_bytes)
@@ -108,7 +106,7 @@ os._exit(0)
 
 
 def test_process_that_dies_on_a_full_disk_leaves_nothing_torn(disk: Path) -> None:
-    """What it left is opened without a free byte: all of it is served, and taken up when there is room."""
+    """The log opens without a free byte and serves all data. Writes resume once there is space."""
     filler = disk / "filler"
     filler.write_bytes(bytes(SIZE // 4))
     child = subprocess.run([sys.executable, "-c", CHILD, str(disk)], capture_output=True, check=True)
@@ -137,7 +135,7 @@ def test_process_that_dies_on_a_full_disk_leaves_nothing_torn(disk: Path) -> Non
 
 
 def test_garbage_on_a_full_disk_is_compacted_into_the_reserve(disk: Path) -> None:
-    """The room that writes leave is what lets compaction make more of it."""
+    """Writes leave a reserve, which compaction uses to free more space."""
     engine = open_engine(disk, reserve_bytes=1 << 17)
     turns = 0
     with suppress(StorageFull):

@@ -14,10 +14,11 @@ from tests.clocks import HandClock
 
 @pytest.mark.parametrize("mode", ["always", "interval", "never"])
 def test_garbage_does_not_pile_up(mode: str) -> None:
-    """Cause: after a step that waited for a sync the job slept as if there was nothing to do, an engine
-    emptied one segment per job, and with ``never`` no sync sealed a segment. Outcome: keys written over and
-    over filled the disk sixty times faster than it was freed, or for ever. Cure: a step that waits asks for
-    the sync and for another step.
+    """A step that waits for a sync must request the sync, and another step.
+
+    Regression: after such a step the job slept as if it were idle, so an engine emptied one segment per job,
+    and with ``never`` no sync sealed a segment. Overwritten keys filled the disk sixty times faster than it
+    was freed, or it was never freed.
     """
 
     async def scenario() -> None:

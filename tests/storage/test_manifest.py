@@ -30,9 +30,9 @@ def test_the_bytes_are_those_of_the_documented_format() -> None:
     body = head + HEADER.encode() + struct.pack("<QQ", 4000, 150) + value
     assert data == body + segment.crc32c(body).to_bytes(4, "little")
     assert Manifest.decode(data + b"anything") == manifest(3)
-    for place in range(len(data)):
+    for offset in range(len(data)):
         with pytest.raises(CorruptRecord):
-            Manifest.decode(data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :])
+            Manifest.decode(data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :])
 
 
 def test_a_manifest_with_a_valid_checksum_and_too_few_values_is_corrupt():
@@ -41,7 +41,7 @@ def test_a_manifest_with_a_valid_checksum_and_too_few_values_is_corrupt():
         Manifest.decode(body + segment.crc32c(body).to_bytes(4, "little"))
 
 
-def test_every_write_leaves_the_new_one_or_the_last() -> None:
+def test_torn_write_leaves_the_new_the_previous_or_a_partial_manifest() -> None:
     files = SimFiles(directories=["/data"])
     assert read_manifest(files, "/data") is None
     sizes = (1, 2, 60, 3, 200, 1)
@@ -58,7 +58,7 @@ def test_every_write_leaves_the_new_one_or_the_last() -> None:
         assert read_manifest(files, "/data") == manifest(generation, count)
 
 
-def test_on_a_full_disk_it_lists_what_fits() -> None:
+def test_manifest_on_a_full_disk_lists_what_fits() -> None:
     files = SimFiles(directories=["/data"])
     manifest(1).write(files, "/data")
     files.capacity_bytes = len(files.content("/data/MANIFEST"))
@@ -74,7 +74,9 @@ def test_a_write_closes_every_file_that_it_opens(monkeypatch: pytest.MonkeyPatch
     opened: list[SimFile] = []
     closed: list[SimFile] = []
     open_file, close = files.open, SimFile.close
-    monkeypatch.setattr(files, "open", lambda *it, **how: opened.append(open_file(*it, **how)) or opened[-1])
+    monkeypatch.setattr(
+        files, "open", lambda *args, **kwargs: opened.append(open_file(*args, **kwargs)) or opened[-1]
+    )
     monkeypatch.setattr(SimFile, "close", lambda file: closed.append(file) or close(file))
     for generation, count in enumerate((1, 2, 200), 1):
         manifest(generation, count).write(files, "/data")

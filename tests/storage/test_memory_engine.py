@@ -1,5 +1,4 @@
-"""The engine in memory: its order against a sorted set, and what it says of itself. The contract is asked of
-it as of every engine."""
+"""The memory engine's key order and statistics. The conformance suite checks its storage contract."""
 
 from __future__ import annotations
 
@@ -15,18 +14,18 @@ KEYS = st.integers(0, 15).map(lambda number: bytes((number,)))
 
 @given(st.lists(st.tuples(st.booleans(), KEYS, KEYS, st.integers(1, 5)), max_size=40))
 def test_order_is_that_of_a_sorted_set(steps: list[tuple[bool, bytes, bytes, int]]) -> None:
-    """Read after any changes: keys that went and came back, too."""
+    """Range reads are correct after any changes, including keys that were removed and added again."""
     order, model = _SortedDigests(), set[bytes]()
-    for is_read, one, other, count in steps:
+    for is_read, first, last, count in steps:
         if is_read:
-            wanted = sorted(key for key in model if one < key <= other)
-            assert order.between(one, other, count) == wanted[:count]
-        elif one in model:
-            order.drop(one)
-            model.remove(one)
+            wanted = sorted(key for key in model if first < key <= last)
+            assert order.between(first, last, count) == wanted[:count]
+        elif first in model:
+            order.drop(first)
+            model.remove(first)
         else:
-            order.add(one)
-            model.add(one)
+            order.add(first)
+            model.add(first)
     assert order.between(b"", LAST, 100) == sorted(model)
 
 

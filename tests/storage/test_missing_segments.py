@@ -1,4 +1,4 @@
-"""Files that are not there, are too old, or are another directory's: told and answered as other damage is."""
+"""Segment files that are missing, outdated or from another directory are reported like other damage."""
 
 from __future__ import annotations
 
@@ -55,22 +55,22 @@ def answer(engine: LogEngine, key: bytes) -> bytes | type[CorruptRecord] | None:
 
 
 def lost(engine: LogEngine) -> int:
-    """How many keys are errors; no other answer than that and the newest value is right."""
+    """Return the number of keys that raise an error. All other keys must have their newest value."""
     found = [answer(engine, digest(number)) for number in range(COUNT)]
-    assert all(one in (CorruptRecord, value(number)) for number, one in enumerate(found))
+    assert all(result in (CorruptRecord, value(number)) for number, result in enumerate(found))
     return found.count(CorruptRecord)
 
 
 @pytest.mark.parametrize("with_snapshot", [True, False])
 @pytest.mark.parametrize("cut", [False, True])
-@pytest.mark.parametrize("place", [0, 2, -1])
+@pytest.mark.parametrize("index", [0, 2, -1])
 def test_a_segment_that_is_missing_or_empty_is_damage(
-    place: int, cut: bool, with_snapshot: bool, caplog: pytest.LogCaptureFixture
+    index: int, cut: bool, with_snapshot: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = SimFiles()
     expected = stored(files)
     whole = files.fork()
-    path = sorted(segments(files))[place]
+    path = sorted(segments(files))[index]
     if cut:
         files.open(path, write=True).truncate(0)
     else:
@@ -83,7 +83,7 @@ def test_a_segment_that_is_missing_or_empty_is_damage(
         assert path in caplog.text
         assert "missing or empty" in caplog.text
         assert lost(engine) > 5
-        # Its snapshot tells whose records are gone.
+        # The segment's snapshot identifies the lost keys.
         assert engine.in_doubt == (not with_snapshot)
         assert answer(engine, ABSENT_KEY) is (None if with_snapshot else CorruptRecord)
         assert engine.statistics().quarantined_segments == 1
@@ -92,7 +92,7 @@ def test_a_segment_that_is_missing_or_empty_is_damage(
         assert engine.get(digest(0)) == value(0)
         settle(engine, 3)
         engine.close()
-    # The file is found again.
+    # The file is restored.
     files.open(path, write=True).write_at(whole.content(path), 0)
     engine = open_log(files)
     assert (contents(engine), engine.losses) == (expected, 0)
@@ -120,7 +120,7 @@ def test_an_accepted_loss_of_a_missing_segment_stays_accepted() -> None:
 
 
 @pytest.mark.parametrize("kept", ["nothing", "FORMAT", "keydir"])
-def test_without_its_manifest_a_directory_may_lack_anything(kept: str) -> None:
+def test_directory_without_its_manifest_is_unverified(kept: str) -> None:
     files = SimFiles()
     expected = stored(files)
     whole = files.fork()
@@ -149,22 +149,22 @@ def test_without_its_manifest_a_directory_may_lack_anything(kept: str) -> None:
         engine = open_log(files)
 
 
-def test_a_damaged_manifest_is_as_good_as_none_and_half_of_it_is_enough() -> None:
+def test_damaged_manifest_counts_as_missing_unless_it_can_be_recovered() -> None:
     files = SimFiles()
     expected = stored(files)
     path = f"{DIRECTORY}/MANIFEST"
     half = len(files.content(path)) // 2
-    for place in range(0, half, 37):
+    for offset in range(0, half, 37):
         copy = files.fork()
-        copy.flip(path, place)
-        copy.flip(path, place + half)
+        copy.flip(path, offset)
+        copy.flip(path, offset + half)
         engine = open_log(copy)
         assert contents(engine) == expected or engine.in_doubt
     files.open(path, write=True).truncate(half)
     assert open_log(files).in_doubt
 
 
-def test_a_directory_of_version_2_opens_whole_and_is_closed_to_that_version() -> None:
+def test_directory_of_version_2_opens_without_loss_and_is_upgraded() -> None:
     files = SimFiles()
     expected = stored(files)
     files.damage(f"{DIRECTORY}/FORMAT", 0, b"sadik log engine 2\n")
@@ -177,13 +177,13 @@ def test_a_directory_of_version_2_opens_whole_and_is_closed_to_that_version() ->
     assert open_log(files).losses, "it had a manifest, too"
 
 
-def test_a_directory_without_a_manifest_opens_whole_and_gets_one() -> None:
+def test_directory_without_a_manifest_opens_without_loss_and_gets_one() -> None:
     files = SimFiles()
     expected = stored(files)
     as_version_1(files)
     files.remove(sorted(segments(files))[1])
     engine = open_log(files)
-    # Numbers are left out where compaction has deleted segments.
+    # Gaps in the numbers are normal, because compaction deletes segments.
     assert engine.losses == 0
     assert contents(engine).items() < expected.items()
     engine.close()
@@ -235,7 +235,7 @@ def test_another_directory_s_segment_is_refused_by_name() -> None:
         assert number == 2 or contents(engine) == expected
 
 
-def test_a_segment_of_an_older_copy_is_one_that_has_become_shorter() -> None:
+def test_segment_from_an_older_backup_counts_as_truncated() -> None:
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(0), b"n", value(0))
@@ -253,7 +253,7 @@ def test_a_segment_of_an_older_copy_is_one_that_has_become_shorter() -> None:
     assert lost(engine)
 
 
-def test_names_that_are_no_segments_change_nothing(tmp_path: Path) -> None:
+def test_files_that_are_not_segments_are_ignored(tmp_path: Path) -> None:
     directory = tmp_path / "log"
     engine = LogEngine.open(str(directory))
     engine.put(digest(1), b"n", b"v")
@@ -266,7 +266,7 @@ def test_names_that_are_no_segments_change_nothing(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_copy_that_may_not_be_written_says_so(tmp_path: Path) -> None:
+def test_read_only_copy_is_refused_with_a_clear_error(tmp_path: Path) -> None:
     directory = tmp_path / "log"
     engine = LogEngine.open(str(directory))
     engine.put(digest(1), b"n", b"v")
@@ -283,52 +283,53 @@ def test_a_copy_that_may_not_be_written_says_so(tmp_path: Path) -> None:
 
 @given(st.data())
 @settings(max_examples=200)
-def test_any_files_removed_after_any_life_cost_errors_and_never_a_wrong_answer(data: st.DataObject) -> None:
-    """Lives that end in kills and power cuts; after the last one some files are gone. What was durable is
-    there or an error; and it is there once the files are back, unless the manifest was among them: what was
-    written without it may leave errors.
+def test_removing_any_files_after_crashes_causes_errors_but_no_wrong_reads(data: st.DataObject) -> None:
+    """Several runs end in kills and power cuts, and then some files are removed.
+
+    Each durable value is then readable or an error. It is readable once the files are restored, unless the
+    manifest was among them, because what was written without it may leave errors.
     """
     seed = data.draw(st.integers(0, 10_000), label="seed")
-    lives = data.draw(st.integers(1, 3), label="lives")
+    runs = data.draw(st.integers(1, 3), label="lives")
     rng = random.Random(seed)
     files = SimFiles()
-    story = Story(files, seed)
-    for life in range(lives):
+    scenario = Story(files, seed)
+    for run in range(runs):
         files.crash_before(len(files.trace) + rng.randrange(30, 250))
         with suppress(CrashPoint):
-            story.open()
-            story.run(150)
+            scenario.open()
+            scenario.run(150)
         cut = rng.random() < 0.7
         if cut:
             files.power_cut(rng)
         else:
             files.kill()
-        if life < lives - 1:
-            story.check(story.open(), power_cut=cut)
+        if run < runs - 1:
+            scenario.check(scenario.open(), power_cut=cut)
             files.kill()
     names = [path for path in files.paths() if not path.endswith("LOCK")]
-    gone = data.draw(st.sets(st.sampled_from(names)) if names else st.just(set[str]()), label="gone")
-    if all(path.endswith((".keydir", ".tmp")) for path in set(names) - gone):
-        # With nothing left it is a new directory.
+    removed = data.draw(st.sets(st.sampled_from(names)) if names else st.just(set[str]()), label="gone")
+    if all(path.endswith((".keydir", ".tmp")) for path in set(names) - removed):
+        # With no files left, it is a new directory.
         return
-    kept = {path: files.content(path) for path in gone}
-    for path in gone:
+    saved = {path: files.content(path) for path in removed}
+    for path in removed:
         files.remove(path)
     for back in (False, True):
         if back:
-            for path, content in kept.items():
+            for path, content in saved.items():
                 if path.endswith(".segment") and files.exists(path) and files.content(path):
-                    # Nobody knew of it, and its number was used again.
+                    # The engine did not know of this segment, and has reused its number.
                     path = path.replace("/0", "/1")
                 elif files.exists(path):
                     files.remove(path)
                 files.open(path, create=True).write_at(content, 0)
-        engine = open_log(files, seed=lives)
+        engine = open_log(files, seed=runs)
         for number in range(KEYS):
             key = digest(number)
-            states = story.written.get(key, [None])[story.durable.get(key, 1) - 1 :]
-            allowed = [*states, story.unsure.get(key, states[0])]
-            if not back or any(path.endswith("MANIFEST") for path in gone):
+            states = scenario.written.get(key, [None])[scenario.durable.get(key, 1) - 1 :]
+            allowed = [*states, scenario.unsure.get(key, states[0])]
+            if not back or any(path.endswith("MANIFEST") for path in removed):
                 allowed.append(CorruptRecord)
             assert answer(engine, key) in allowed, f"key {number}, {back=}"
         files.kill()

@@ -1,4 +1,5 @@
-"""What engines of single records share, where some records cannot be read: each is an error, and no other."""
+"""Behaviour that record-based engines share: an unreadable record is an error, and affects no other
+record."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from sadik.storage.record_store import Record, Unreadable
 from sadik.testing.suites.engine_calls import LAST, digest, read_batch
 
 
-class Rotten(MemoryStore):
+class CorruptStore(MemoryStore):
     """Has a record that cannot be read: number 2."""
 
     def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
@@ -24,13 +25,13 @@ class Rotten(MemoryStore):
 
 @pytest.fixture
 def engine() -> MemoryEngine:
-    engine = MemoryEngine(Rotten())
+    engine = MemoryEngine(CorruptStore())
     for number in range(1, 4):
         engine.put(digest(number), b"n", b"%d" % number)
     return engine
 
 
-def test_unreadable_record_is_an_error_beside_what_is_read(engine: MemoryEngine) -> None:
+def test_unreadable_record_does_not_fail_the_rest_of_a_batch(engine: MemoryEngine) -> None:
     found = read_batch(engine, [digest(number) for number in (1, 2, 3, 4)])
     assert found == [(STORED, b"1"), (ERROR, b""), (STORED, b"3"), (ABSENT, b"")]
     entries = engine.entries(digest(1) + digest(2) + digest(4))
@@ -43,7 +44,7 @@ def test_single_reads_name_the_record_and_what_is_wrong(engine: MemoryEngine) ->
             read()
 
 
-def test_bad_item_of_many_keeps_all_of_them_out(engine: MemoryEngine) -> None:
+def test_one_invalid_item_rejects_the_whole_batch(engine: MemoryEngine) -> None:
     with pytest.raises(InvalidRequest):
         engine.put_many([(digest(8), b"n", b"v"), (b"short", b"n", b"v")])
     with pytest.raises(InvalidRequest):
@@ -52,7 +53,7 @@ def test_bad_item_of_many_keeps_all_of_them_out(engine: MemoryEngine) -> None:
 
 
 def test_closed_engine_refuses_everything(engine: MemoryEngine) -> None:
-    """An answer from memory that was given back would be "absent"."""
+    """Its memory has been released, so a read would wrongly report the key as absent."""
     engine.close()
     for call in (
         lambda: engine.get(digest(1)),

@@ -1,6 +1,4 @@
-"""Bytes that changed behind the log engine's back: nothing wrong is served, nothing readable is lost, all of
-it is told.
-"""
+"""Recovery from corruption: no wrong value is served, no readable one is lost, and all damage is reported."""
 
 from __future__ import annotations
 
@@ -19,10 +17,9 @@ from tests.storage.small_log import COUNT, FIRST, NEWEST, SNAPSHOT, outcomes, va
 ABSENT_KEY = digest(1000)
 
 
-def honest(engine: LogEngine) -> int:
-    """Every key answers with its newest value or an error, the same by each way of reading; returns how many
-    errors.
-    """
+def check_and_count_errors(engine: LogEngine) -> int:
+    """Check that every way of reading gives each key's newest value or an error. Return the number of
+    errors."""
     found = outcomes(engine)
     for number, answer in enumerate(found):
         assert answer in (value(number), CorruptRecord), f"key {number} answers {answer!r}"
@@ -38,33 +35,34 @@ def honest(engine: LogEngine) -> int:
 def test_any_flipped_bit_of_a_sealed_segment_costs_at_most_its_own_record(
     with_snapshot: bool, step: int
 ) -> None:
-    """One at a time, in every byte. Without a snapshot a damaged header may cost more, but only errors, and
-    never silently.
+    """Flips one bit at a time, in every byte.
+
+    Without a snapshot a damaged header may affect more keys, but only with errors, and never silently.
     """
     files = SimFiles()
     written(files)
     size = len(files.content(FIRST))
     if not with_snapshot:
         files.remove(SNAPSHOT)
-    worst = told = 0
+    worst = reported = 0
     for bit in range(0, size * 8, step):
         copy = files.fork()
         copy.flip(FIRST, bit // 8, 1 << bit % 8)
         engine = open_log(copy)
-        errors = honest(engine)
+        errors = check_and_count_errors(engine)
         worst = max(worst, errors)
         if errors:
             assert engine.losses
             assert engine.statistics().corrupt_records
-            told += 1
+            reported += 1
         engine.put(digest(3), b"n", b"repaired")
         assert engine.get(digest(3)) == b"repaired"
-    assert told > size * 4 // step
+    assert reported > size * 4 // step
     assert worst == 1 if with_snapshot else worst > 1
 
 
-def test_damaged_header_without_a_snapshot_puts_older_and_absent_keys_in_doubt() -> None:
-    """Nobody can know whose newest record it was; an older value, or "absent", might be a lie."""
+def test_damaged_header_without_a_snapshot_makes_older_and_absent_keys_unverified() -> None:
+    """The record may have been any key's newest, so an older value or "absent" could be wrong."""
     files = SimFiles()
     written(files)
     files.remove(SNAPSHOT)
@@ -86,8 +84,8 @@ def test_damaged_header_without_a_snapshot_puts_older_and_absent_keys_in_doubt()
     assert open_log(files).get(digest(2)) == b"old"
 
 
-def test_a_loss_can_be_accepted_on_a_disk_without_room() -> None:
-    """For this run: the next open doubts again. Found by a seed (default/5014425): a node did not start."""
+def test_loss_can_be_accepted_on_a_full_disk() -> None:
+    """It lasts only until the next open. Found by seed default/5014425, in which a node did not start."""
     files = SimFiles()
     written(files)
     files.remove(SNAPSHOT)
@@ -106,8 +104,8 @@ def test_a_loss_can_be_accepted_on_a_disk_without_room() -> None:
     assert open_log(files).get(digest(2)) == b"old"
 
 
-def test_a_damaged_record_is_still_known_by_its_space() -> None:
-    """Found by a read, and by the next open, which has no index file to go by."""
+def test_damaged_record_still_reports_its_space() -> None:
+    """Both when a read finds the damage, and when the next open does, which has no index file."""
     files = SimFiles()
     engine = open_log(files)
     engine.put(digest(1), b"name", b"A" * 10, space=7)
@@ -121,23 +119,23 @@ def test_a_damaged_record_is_still_known_by_its_space() -> None:
 
 
 def test_damaged_body_costs_exactly_its_key() -> None:
-    """The header's own check says whose it is; the older value of the same key is not served in its place."""
+    """The header has its own checksum, so the key is known. Its older value is not served instead."""
     files = SimFiles()
     written(files)
     files.remove(SNAPSHOT)
-    place = files.content(FIRST).index(value(4)) + 1
-    files.flip(FIRST, place)
+    offset = files.content(FIRST).index(value(4)) + 1
+    files.flip(FIRST, offset)
     engine = open_log(files)
     assert outcomes(engine) == [*NEWEST[:4], CorruptRecord, *NEWEST[5:]]
     assert engine.get(ABSENT_KEY) is None
     (damage,) = engine.damages
-    assert (damage.segment, damage.offset) == (1, files.content(FIRST).index(b"name 4", place - 80) - 48)
+    assert (damage.segment, damage.offset) == (1, files.content(FIRST).index(b"name 4", offset - 80) - 48)
     engine.remove(digest(4))
     assert engine.get(digest(4)) is None
 
 
 def test_every_truncation_of_a_crashed_segment_is_a_prefix_of_the_history() -> None:
-    """The last segment after a kill, cut at any byte: what is there is what was written up to some moment."""
+    """The last segment after a kill, truncated at any byte, holds the writes up to some moment."""
     files = SimFiles()
     written(files, close=False)
     data = files.content(FIRST)
@@ -159,9 +157,7 @@ def test_every_truncation_of_a_crashed_segment_is_a_prefix_of_the_history() -> N
 
 
 def test_zeros_or_garbage_behind_the_last_record_are_no_damage() -> None:
-    """A file may have grown before its data arrived; it must end the log, not be read as records or for
-    ever.
-    """
+    """A file may have grown before its data arrived. Such a tail ends the log, and is not read as records."""
     for tail in (bytes(1), bytes(47), bytes(5000), b"\xff" * 300, random.Random(3).randbytes(5000)):
         files = SimFiles()
         written(files, close=False)
@@ -173,7 +169,7 @@ def test_zeros_or_garbage_behind_the_last_record_are_no_damage() -> None:
 
 @pytest.mark.parametrize("with_snapshot", [True, False])
 def test_lost_header_is_found_in_the_footer_or_the_snapshot(with_snapshot: bool) -> None:
-    """Nothing of a segment can be read without its salt, so the salt is there four times."""
+    """A segment cannot be read without its salt, so the salt is stored four times."""
     files = SimFiles()
     written(files)
     files.damage(FIRST, 0, bytes(128))
@@ -184,10 +180,8 @@ def test_lost_header_is_found_in_the_footer_or_the_snapshot(with_snapshot: bool)
     assert outcomes(open_log(files)) == NEWEST
 
 
-def test_segment_without_any_header_puts_all_keys_in_doubt_if_it_was_synced() -> None:
-    """Nobody can know what it held, without a manifest. If no sync had covered it, a crash may have left it
-    like this.
-    """
+def test_segment_without_any_header_makes_all_keys_unverified_if_it_was_synced() -> None:
+    """Without a manifest, its contents are unknown. If it was never synced, a crash may have left it so."""
     for synced in (True, False):
         files = SimFiles()
         engine = open_log(files)
@@ -214,8 +208,8 @@ def test_segment_without_any_header_puts_all_keys_in_doubt_if_it_was_synced() ->
             assert contents(engine) == {digest(1): b"v"}
 
 
-def test_unreadable_middle_of_what_was_synced_is_rot_although_the_end_is_missing() -> None:
-    """The footer is not there after a crash; the marks tell that a sync had covered the place."""
+def test_damage_within_the_synced_part_is_corruption_even_without_a_footer() -> None:
+    """A crash leaves no footer, but the sync marks show that a sync had covered the damaged offset."""
     files = SimFiles()
     written(files, close=False, synced=6)
     files.flip(FIRST, files.content(FIRST).index(b"name 3") + 7)
@@ -229,8 +223,8 @@ def test_unreadable_middle_of_what_was_synced_is_rot_although_the_end_is_missing
     assert outcomes(engine) == [*NEWEST[:8], CorruptRecord, *NEWEST[9:]]
 
 
-def test_cut_end_of_a_sealed_segment_is_not_taken_for_a_crash() -> None:
-    """With the footer gone it looks like one; the next segment knows how long it was."""
+def test_truncated_sealed_segment_is_not_mistaken_for_a_crash() -> None:
+    """Without its footer it looks like a crash, but the next segment records its length."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(COUNT):
@@ -254,8 +248,8 @@ def test_cut_end_of_a_sealed_segment_is_not_taken_for_a_crash() -> None:
         assert (found[:10] == NEWEST[:10]) == with_snapshot
 
 
-def test_files_under_each_others_names_and_copies_of_files_change_nothing() -> None:
-    """Numbers in records decide, never names or the order of files."""
+def test_swapped_or_duplicated_segment_files_change_nothing() -> None:
+    """The records' sequence numbers decide, never the names or the order of files."""
     files = SimFiles()
     engine = open_log(files)
     for turn in range(300):
@@ -282,7 +276,7 @@ def test_files_under_each_others_names_and_copies_of_files_change_nothing() -> N
     assert contents(engine) == expected
 
 
-def test_blocks_the_disk_will_not_give_are_errors_and_the_rest_is_kept() -> None:
+def test_unreadable_blocks_are_errors_and_the_rest_is_kept() -> None:
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 16)
     for number in range(300):
@@ -296,12 +290,12 @@ def test_blocks_the_disk_will_not_give_are_errors_and_the_rest_is_kept() -> None
     assert all(
         found[key] in (None, b"%d" % n * 40) for n, key in enumerate(map(digest, range(300))) if key in found
     )
-    # One block of 4096 bytes; what was written behind it is beyond doubt.
+    # One block of 4096 bytes is lost. The records written after it are trusted.
     assert sum(found.get(digest(number)) is not None for number in range(300)) > 200
 
 
 @pytest.mark.parametrize("seq", [(1 << 48) - 1, 1 << 63])
-def test_a_log_without_room_for_sequence_numbers_is_refused(seq):
+def test_log_that_has_run_out_of_sequence_numbers_is_refused(seq):
     files = SimFiles()
     open_log(files).close()
     as_version_1(files)
@@ -312,7 +306,7 @@ def test_a_log_without_room_for_sequence_numbers_is_refused(seq):
 
 
 def test_directory_that_cannot_be_read_is_not_opened_as_empty() -> None:
-    """Taking any I/O error for "the file is gone" has brought deleted keys back elsewhere."""
+    """In other stores, treating any I/O error as "the file is gone" has resurrected deleted keys."""
     files = SimFiles()
     written(files)
     for kind in ("names", "open", "map", "size"):
@@ -323,10 +317,8 @@ def test_directory_that_cannot_be_read_is_not_opened_as_empty() -> None:
         files.kill()
 
 
-def test_damaged_segment_is_kept_and_what_is_readable_of_it_is_moved() -> None:
-    """Compaction meets the rot: the file stays, is counted, and the lost key stays an error through
-    reopening.
-    """
+def test_damaged_segment_is_quarantined_and_its_readable_records_are_copied() -> None:
+    """Compaction keeps and counts the damaged file, and the lost key stays an error after reopening."""
     files = SimFiles()
     written(files)
     files.flip(FIRST, files.content(FIRST).index(value(4)) + 1)
@@ -352,10 +344,9 @@ def test_damaged_segment_is_kept_and_what_is_readable_of_it_is_moved() -> None:
     assert engine.get(digest(4)) == b"again"
 
 
-def test_rot_in_a_copy_is_never_taken_for_a_torn_tail() -> None:
-    """Power fails right after compaction deleted its victims: the copy must have its durable footer by
-    then.
-    """
+def test_corruption_in_a_compacted_copy_is_never_mistaken_for_a_torn_tail() -> None:
+    """Power fails right after compaction deleted its inputs, so the copy must have a durable footer by
+    then."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(10):
@@ -368,7 +359,7 @@ def test_rot_in_a_copy_is_never_taken_for_a_torn_tail() -> None:
             break
         engine.sync()
     expected = contents(engine)
-    # Names may become durable by themselves, as a file system commits its journal.
+    # Directory changes may become durable on their own, when the file system commits its journal.
     files.sync_directory(DIRECTORY)
     files.power_cut(random.Random(0), "none")
     copies = [path for path in files.paths() if b"live 5" in files.content(path)]

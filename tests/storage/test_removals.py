@@ -1,4 +1,4 @@
-"""Removals stay as long as they hide something, and no longer."""
+"""Removal records are kept only as long as they hide an older record."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ from tests.storage.log_story import contents, digest, open_log, settle
 def test_a_removal_is_dropped_only_when_nothing_older_is_left(
     seed: int, only_compares: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Keys that come and go beside others that stay and are written again now and then: removals piled up
-    for as long as any segment had an older dead record of any key, and compaction copied all over and over.
+    """Some keys are written and removed, while others stay and are occasionally rewritten.
+
+    Regression: removals accumulated while any segment had an older dead record of any key, and compaction
+    copied them all repeatedly.
     """
     dropped: list[bool] = []
     hides = Removals.hides
@@ -59,8 +61,8 @@ def test_a_removal_is_dropped_only_when_nothing_older_is_left(
     assert moved < 1_000_000
 
 
-def test_space_of_many_removals_comes_back() -> None:
-    """A node gives back most of its partitions: nothing of them stays, nor of the removals themselves."""
+def test_space_of_many_removed_keys_is_freed() -> None:
+    """As when a node hands off most of its partitions: neither their data nor the removal records stay."""
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 18)
     keys = sorted(digest(number) for number in range(3000))

@@ -1,4 +1,4 @@
-"""Room that is left for compaction: writes are refused before it is gone, deletes are not."""
+"""The disk space reserved for compaction: writes may not use it, but deletes may."""
 
 from __future__ import annotations
 
@@ -23,23 +23,25 @@ from tests.storage.log_story import DIRECTORY, digest, settle
     [(60_000_000, 3 << 20), (20_000_000, pytest.approx(20_000_000 / 16, abs=2000))],
     ids=["three segments", "a sixteenth"],
 )
-def test_room_for_compaction_is_the_same_after_each_open(capacity, expected) -> None:
-    """It is not a share of what an earlier run has left: a node that restarts on a full disk, again and
-    again, would have none in the end, and its garbage would stay for ever.
+def test_compaction_reserve_is_the_same_after_each_open(capacity, expected) -> None:
+    """It is not a share of the space that the previous run left free.
+
+    Otherwise a node that keeps restarting on a full disk would end up with no reserve, and could never free
+    its garbage.
     """
     files = SimFiles(capacity_bytes=capacity)
-    kept = set()
+    reserves = set()
     turn = 0
     for _ in range(3):
         engine = LogEngine.open(DIRECTORY, files=files, partitions=4, segment_bytes_max=1 << 20)
-        kept.add(engine.reserve_bytes)
+        reserves.add(engine.reserve_bytes)
         with suppress(StorageFull):
             while True:
                 # Half of what is written is garbage at once, spread over all segments.
                 engine.put(digest(turn if turn % 2 else 0), b"n", bytes(100_000))
                 turn += 1
         engine.close()
-    assert all(reserve == expected for reserve in kept)
+    assert all(reserve == expected for reserve in reserves)
     engine = LogEngine.open(DIRECTORY, files=files, partitions=4, segment_bytes_max=1 << 20)
     settle(engine, 50)
     assert files.unused_bytes() > 5_000_000
@@ -47,7 +49,7 @@ def test_room_for_compaction_is_the_same_after_each_open(capacity, expected) -> 
 
 
 def test_write_that_would_take_the_reserve_is_refused() -> None:
-    """It says how much there is, and for what the rest is kept."""
+    """The error states the free space, and what the reserve is for."""
     log = SimpleNamespace(free_bytes=lambda unknown: 1000, directory="/data")
     assert check_free(log, 900, 100) == 1000  # type: ignore[arg-type]
     with pytest.raises(StorageFull, match="/data has 1000 bytes free, and 100 are reserved for compaction"):
@@ -64,7 +66,9 @@ def test_write_that_would_take_the_reserve_is_refused() -> None:
         ((), (), False),
     ],
 )
-def test_only_deletes_may_use_it(values: tuple[bytes, ...], flags: tuple[int, ...], wanted: bool) -> None:
-    """What is not stored at all does not count either way."""
+def test_only_batches_of_deletes_may_use_the_reserve(
+    values: tuple[bytes, ...], flags: tuple[int, ...], wanted: bool
+) -> None:
+    """Operations that store nothing are ignored."""
     offsets = array("q", accumulate(map(len, values), initial=0))
     assert only_buries(len(values), offsets, bytes(flags)) is wanted

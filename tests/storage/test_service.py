@@ -1,5 +1,6 @@
-"""Durability modes: who is acknowledged when, and what a failed sync means. On a fake engine and a worker
-driven by hand.
+"""Durability modes: when writes are acknowledged, and what a failed sync means.
+
+The tests use a fake engine and a manually driven worker.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class FakeEngine:
 
 
 class HandWorker:
-    """Runs nothing until told."""
+    """Runs submitted work only when the test calls ``run``."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Work, Done]] = []
@@ -83,7 +84,7 @@ def test_one_sync_serves_all_writes_before_it_and_none_after() -> None:
     write()
     assert len(worker.waiting) == 1
     worker.run()
-    # The sync began after the first write alone.
+    # The sync began when only the first write had been made.
     assert acknowledged == [1]
     assert len(worker.waiting) == 1
     worker.run()
@@ -91,8 +92,9 @@ def test_one_sync_serves_all_writes_before_it_and_none_after() -> None:
     assert not worker.waiting
 
 
-def test_after_a_failed_sync_nobody_is_acknowledged() -> None:
-    """The system may have dropped the pages and call the next sync a success: who waited gets "unknown"."""
+def test_no_write_is_acknowledged_after_a_failed_sync() -> None:
+    """The OS may have dropped the pages and report the next sync as a success, so the outcomes are
+    unknown."""
     engine, worker, sync = service("always")
     answers: list[StorageFailed | None] = []
     sync.wait(engine.write(), answers.append)
@@ -106,12 +108,12 @@ def test_after_a_failed_sync_nobody_is_acknowledged() -> None:
 
 @pytest.mark.parametrize("mode", ["interval", "never"])
 def test_other_modes_do_not_wait(mode: SyncMode) -> None:
-    """They acknowledge what the operating system has."""
+    """They acknowledge a write once the operating system has it."""
     engine, _, sync = service(mode)
     assert not sync.pending(engine.write())
 
 
-def test_interval_syncs_by_itself_and_never_does_not() -> None:
+def test_mode_interval_syncs_on_a_timer_and_mode_never_only_at_stop() -> None:
     """The interval's timer begins a sync when there is something to sync, and only then."""
 
     async def run(mode: SyncMode) -> tuple[int, bool]:
