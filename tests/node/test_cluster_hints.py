@@ -1,5 +1,4 @@
-"""Writes while nodes are down: who counts, who keeps what for whom, and that everybody gets it in the end
-(Dynamo 4.6)."""
+"""Sloppy quorums and hinted handoff (Dynamo 4.6): who counts for a quorum, and who stores and gets hints."""
 
 from __future__ import annotations
 
@@ -24,14 +23,14 @@ def writes(value: bytes, keys: list[bytes] = KEYS) -> list[tuple[int, bytes, byt
     return [(SET, key, value) for key in keys]
 
 
-def fallbacks(cluster: Cluster, key: bytes) -> tuple[list[str], list[str]]:
-    """The primaries of a key and the others, in order."""
+def primaries_and_fallbacks(cluster: Cluster, key: bytes) -> tuple[list[str], list[str]]:
+    """A key's preference list, split into its primaries and the other nodes."""
     order = cluster.preference(key)
     return order[:3], order[3:]
 
 
-def test_with_one_of_three_down_writes_reach_w_and_it_gets_them_when_it_is_back() -> None:
-    """A node that is down is what N=3, W=2 is for: nobody is refused, and no write stays on two nodes."""
+def test_with_one_of_three_nodes_down_writes_succeed_and_reach_it_on_its_return() -> None:
+    """This is the purpose of N=3, W=2: no write is refused, and none stays on only two nodes."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -49,8 +48,8 @@ def test_with_one_of_three_down_writes_reach_w_and_it_gets_them_when_it_is_back(
     run(scenario())
 
 
-def test_where_no_fallback_exists_a_hint_is_the_key_alone_however_often_it_is_written() -> None:
-    """Three nodes, N=3: the set is here anyway; a thousand writes to a key must not fill the hint store."""
+def test_without_a_fallback_repeated_writes_leave_one_key_only_hint() -> None:
+    """With three nodes and N=3 the value is stored locally, and many writes must not fill the hint store."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -67,8 +66,8 @@ def test_where_no_fallback_exists_a_hint_is_the_key_alone_however_often_it_is_wr
     run(scenario())
 
 
-def test_hints_outlive_the_node_that_keeps_them() -> None:
-    """A restart of the coordinator must not make a replica miss a write for good (Z9)."""
+def test_hints_survive_a_restart_of_the_node_that_stores_them() -> None:
+    """A restart of the coordinator must not make a replica miss a write permanently (Z9)."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -86,9 +85,8 @@ def test_hints_outlive_the_node_that_keeps_them() -> None:
 
 
 def test_five_nodes_keep_writing_with_two_primaries_down_and_bring_them_up_to_date() -> None:
-    """Sloppy quorum: the first N nodes that can be reached take the write, so W=2 is met by one primary and
-    its fallbacks.
-    """
+    """Sloppy quorum: the first N reachable nodes store the write, so one primary and its fallbacks meet
+    W=2."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -102,15 +100,15 @@ def test_five_nodes_keep_writing_with_two_primaries_down_and_bring_them_up_to_da
             await cluster.wait_until(cluster.no_hints, "hints are delivered")
             assert cluster.equal()
             for key in KEYS:
-                primaries, others = fallbacks(cluster, key)
+                primaries, others = primaries_and_fallbacks(cluster, key)
                 assert [cluster.values(name, key) for name in primaries] == [[b"v"]] * 3
                 assert [cluster.holds(name, key) for name in others] == [b""] * 2
 
     run(scenario())
 
 
-def test_a_fallback_keeps_the_whole_set_apart_from_its_own_data() -> None:
-    """What it holds for others is owed, not owned: it is no replica, and gives it away."""
+def test_fallback_stores_the_version_set_as_a_hint_and_not_as_its_own_data() -> None:
+    """A fallback is not a replica of the key, and removes the value after the handoff."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -131,14 +129,13 @@ def test_a_fallback_keeps_the_whole_set_apart_from_its_own_data() -> None:
     run(scenario())
 
 
-def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
-    """A node may have a record of its own beside what it keeps for others: after a change of N, say. What it
-    keeps is told, and is no vote: the record that it cannot read may be newer.
-    """
+def test_hint_does_not_hide_that_the_local_record_is_unreadable() -> None:
+    """A node may have both a local record and a hint for a key, for example after a change of N. It returns
+    the hint, but that does not count for the quorum, because the unreadable record may be newer."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            (first, second, down), (fallback_node, _) = fallbacks(cluster, b"k")
+            (first, second, down), (fallback_node, _) = primaries_and_fallbacks(cluster, b"k")
             await cluster.kill(down)
             assert (await cluster.set(first, b"k", b"v", w=3)).ok
             cluster.engines[fallback_node].spoil(cluster.digest(b"k"))
@@ -157,7 +154,7 @@ def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
 
 
 def test_pw_is_not_met_by_fallbacks() -> None:
-    """PW asks for primaries because whoever reads with PR looks there (Q3): a stand-in cannot count."""
+    """PW requires primaries because reads with PR query them (Q3), so a fallback cannot count."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -169,7 +166,7 @@ def test_pw_is_not_met_by_fallbacks() -> None:
             reply = await cluster.set(first, key, b"strict", w=1, pw=2)
             assert reply.refused
             assert isinstance(reply.error, QuorumMissed)
-            # Three replicas can be reached, and that is not what is missing.
+            # Three replicas are reachable, so the error must name the primaries.
             assert str(reply.error) == "1 of 2 primaries can be reached; nothing was done"
             assert (reply.error.required, reply.error.received) == (2, 0)
             assert (await cluster.get(first, key, r=1, pr=2)).refused
@@ -179,9 +176,8 @@ def test_pw_is_not_met_by_fallbacks() -> None:
 
 
 def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
-    """It minted in what it does not hold any more: the same actor could mint a dot a second time, and a
-    replica would take the new value for the old one.
-    """
+    """The node no longer holds the writes of that actor. The same actor could issue a dot twice, and a
+    replica would mistake the new value for the old one."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -202,15 +198,14 @@ def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
     run(scenario())
 
 
-def test_with_all_primaries_down_a_fallback_coordinates_and_the_value_is_there_for_all() -> None:
-    """An always writeable store: as long as a stand-in can be reached, writes are taken, read, and reach the
-    primaries later.
-    """
+def test_with_all_primaries_down_a_fallback_coordinates_writes_and_reads() -> None:
+    """An always writeable store: while a fallback is reachable, writes are accepted and readable, and reach
+    the primaries later."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
             key = b"k"
-            primaries, others = fallbacks(cluster, key)
+            primaries, others = primaries_and_fallbacks(cluster, key)
             for name in primaries:
                 cluster.crash(name)
             await cluster.wait_until(cluster.is_agreed)
@@ -224,7 +219,7 @@ def test_with_all_primaries_down_a_fallback_coordinates_and_the_value_is_there_f
             for name in primaries:
                 await cluster.restart(name, agreed=False)
             await cluster.wait_until(cluster.no_hints, "hints are delivered")
-            # Two stand-ins wrote for three owners; who got none of its own learns by exchange or a read.
+            # Two fallbacks stored hints for three owners. Anti-entropy or read repair updates the third.
             last = b"by " + others[-1].encode()
             for name in primaries:
                 assert (await cluster.get(name, key, r=3)).value == last
@@ -234,13 +229,13 @@ def test_with_all_primaries_down_a_fallback_coordinates_and_the_value_is_there_f
     run(scenario())
 
 
-def test_a_write_that_only_fallbacks_have_does_not_go_with_the_age_of_the_one_before() -> None:
-    """Acknowledged seconds ago, and nowhere else: no exchange could bring it back."""
+def test_hinted_write_does_not_expire_with_the_write_that_it_replaced() -> None:
+    """It was acknowledged seconds ago and only fallbacks have it, so anti-entropy could not restore it."""
 
     async def scenario() -> None:
         async with Cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
             key = b"k"
-            primaries, (fallback_node, _) = fallbacks(cluster, key)
+            primaries, (fallback_node, _) = primaries_and_fallbacks(cluster, key)
             for name in primaries:
                 cluster.crash(name)
             await cluster.wait_until(cluster.is_agreed)
@@ -257,10 +252,9 @@ def test_a_write_that_only_fallbacks_have_does_not_go_with_the_age_of_the_one_be
     run(scenario())
 
 
-def test_hints_that_expire_are_made_good_by_a_comparison_with_their_owner() -> None:
-    """A node was away for longer than hints live, and rounds are left to the operator: the loss itself is the
-    reason for one, as soon as the owner is there to be compared with.
-    """
+def test_expired_hints_trigger_anti_entropy_with_their_owner() -> None:
+    """A node was down for longer than the hint age limit, and periodic anti-entropy is off. The loss of the
+    hints starts a round as soon as their owner is back."""
 
     async def scenario() -> None:
         async with Cluster(3, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
@@ -311,10 +305,9 @@ def test_the_hints_of_a_fallback_expire_once_each_partition_has_a_primary_again(
     run(scenario())
 
 
-def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() -> None:
-    """W replicas have acknowledged it, and nobody remembers who has not: the coordinator compares with all,
-    where rounds are left to the operator, too.
-    """
+def test_hint_that_cannot_be_stored_triggers_anti_entropy() -> None:
+    """W replicas have acknowledged the write, but no hint records which one has not. So the coordinator
+    compares with all peers, even if periodic anti-entropy is off."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -335,9 +328,8 @@ def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() 
 
 
 def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
-    """The stand-in has had it on disk for long, and removes it on the owner's word: a power cut may take the
-    last second of writes, and this is none of them.
-    """
+    """The fallback synced it long ago, and removes it when the owner acknowledges. A power cut may lose the
+    last second of writes, but this write is much older."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -357,8 +349,8 @@ def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
     run(scenario())
 
 
-def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
-    """APPEND, DEL and their kind read first: what stand-ins keep is all there is, and must not be missed."""
+def test_update_through_fallbacks_reads_their_hints() -> None:
+    """Updates such as APPEND and DEL read first, and the fallbacks' hints are the only copies."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -379,7 +371,7 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
 
 
 @pytest.mark.torture
-def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() -> None:
+def test_writes_continue_with_a_full_hint_store_and_the_node_is_refilled_later() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as cluster:
             await cluster.kill("n3")
@@ -400,7 +392,7 @@ def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() 
 
 
 def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> None:
-    """Overload is an early, explicit answer: nothing was done, try again; never a growing queue."""
+    """Overload is an early, explicit and retryable refusal, never a growing queue."""
 
     async def scenario() -> None:
         async with Cluster(3, peers={"in_flight_bytes_max": 1 << 20}) as cluster:
@@ -408,12 +400,12 @@ def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> No
             requests = [
                 cluster.submit("n1", [(SET, b"k%d" % number, bytes(200_000))]) for number in range(10)
             ]
-            found = [request.replies[0] for request in requests]
-            busy = [reply for reply in found if reply is not None]
+            replies = [request.replies[0] for request in requests]
+            busy = [reply for reply in replies if reply is not None]
             assert busy
-            assert found.count(None) >= 2
+            assert replies.count(None) >= 2
             assert all(reply.refused and isinstance(reply.error, Overloaded) for reply in busy)
-            assert len(cluster.local_replica("n1")) == found.count(None)
+            assert len(cluster.local_replica("n1")) == replies.count(None)
             (read,) = cluster.submit("n1", [(GET, b"k0", b"")]).replies
             assert read is not None
             assert isinstance(read.error, Overloaded)
@@ -426,12 +418,12 @@ def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> No
     run(scenario())
 
 
-def test_a_missed_quorum_says_whether_anything_was_done() -> None:
-    """Refused means that nobody will ever see the value, unknown that somebody may (D3)."""
+def test_missed_quorum_says_whether_the_write_may_have_been_applied() -> None:
+    """A refused write is never visible, while one with an unknown outcome may be (D3)."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            # Known to be down: refused, and nothing is left of it.
+            # The replicas are known to be down, so the write is refused and leaves no trace.
             cluster.crash("n2")
             await cluster.kill("n3")
             reply = await cluster.set("n1", b"refused", b"v")
@@ -445,7 +437,7 @@ def test_a_missed_quorum_says_whether_anything_was_done() -> None:
             error = await cluster.update("n1", b"refused", lambda record: record.put(b"v"))
             assert isinstance(error, QuorumMissed)
             assert not error.maybe_applied
-            # Cut off after it was sent: unknown.
+            # The links are cut as the write is sent, so its outcome is unknown.
             await cluster.restart("n2", agreed=False)
             await cluster.restart("n3")
             cluster.cut("n1")
@@ -455,7 +447,7 @@ def test_a_missed_quorum_says_whether_anything_was_done() -> None:
             assert reply.unknown
             assert (reply.error.required, reply.error.received) == (2, 1)
             assert {node for node, _ in reply.error.reasons} == {"n2", "n3"}
-            # Told as soon as the silent links are closed, long before the deadline.
+            # The error comes as soon as the silent links are closed, long before the deadline.
             assert cluster.loop.time() - began_s < 0.6
             assert cluster.values("n1", b"unknown") == [b"v"]
             await cluster.heal()
@@ -465,8 +457,8 @@ def test_a_missed_quorum_says_whether_anything_was_done() -> None:
     run(scenario())
 
 
-def test_a_primary_that_does_not_answer_is_told_as_a_primary() -> None:
-    """A stand-in has made W full: "2 of 2 replicas answered" would explain nothing."""
+def test_missed_pw_error_counts_primaries_and_not_replicas() -> None:
+    """A fallback has completed W, so "2 of 2 replicas answered" would explain nothing."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", storage={"sync": "always"}) as cluster:
@@ -483,10 +475,9 @@ def test_a_primary_that_does_not_answer_is_told_as_a_primary() -> None:
     run(scenario())
 
 
-def test_a_deadline_ends_what_a_slow_replica_does_not_answer() -> None:
-    """A replica whose links live but that answers too late must not hold its client for ever: the answer is
-    "unknown", in time, and the value arrives all the same.
-    """
+def test_write_to_slow_replicas_times_out_with_an_unknown_outcome() -> None:
+    """A replica that is connected but slow must not block the client forever. The client gets "unknown" at
+    its deadline, and the value still arrives."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
@@ -508,9 +499,8 @@ def test_a_deadline_ends_what_a_slow_replica_does_not_answer() -> None:
 
 
 def test_each_batch_has_its_own_deadline_whatever_their_order() -> None:
-    """A short deadline ends its batch though longer ones were begun before and after, and they still end in
-    time.
-    """
+    """A short deadline ends its batch even if batches with longer ones began before and after it, and those
+    still end on time."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
@@ -532,10 +522,9 @@ def test_each_batch_has_its_own_deadline_whatever_their_order() -> None:
     run(scenario())
 
 
-def test_sync_always_acknowledges_what_w_disks_have() -> None:
-    """In that mode an acknowledgement is a promise about power cuts: the own disk and the others' count only
-    when their sync has ended.
-    """
+def test_sync_always_acknowledges_only_after_w_fsyncs() -> None:
+    """In this mode an acknowledged write survives power cuts, so local and remote replicas count only after
+    their fsync."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
@@ -554,8 +543,8 @@ def test_sync_always_acknowledges_what_w_disks_have() -> None:
     run(scenario())
 
 
-def test_quorums_of_a_request_win_over_those_of_its_bucket() -> None:
-    """R and W are the operator's per bucket, and the client's per request."""
+def test_quorums_of_a_request_override_those_of_its_bucket() -> None:
+    """The operator sets R and W per bucket, and the client per request."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -574,15 +563,14 @@ def test_quorums_of_a_request_win_over_those_of_its_bucket() -> None:
     run(scenario())
 
 
-def test_writes_without_context_through_a_fallback_are_siblings_however_its_hints_go() -> None:
-    """Cause: records were minted by the node's own actor, also where it keeps them for others alone, and did
-    not see what it keeps. The next write of that actor said of the first one that it had been seen, and the
-    merge dropped it, acknowledged as it was. Cure: the fallback's actor mints, on what is kept.
-    """
+def test_writes_without_context_through_a_fallback_stay_siblings_across_handoffs() -> None:
+    """Regression: a fallback wrote under the node's own actor, and ignored its hints. That actor's next write
+    then claimed to have seen the first one, and the merge dropped an acknowledged write. Now the fallback
+    writes under its own actor, on top of its hints."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
-            primaries, others = fallbacks(cluster, b"k")
+            primaries, others = primaries_and_fallbacks(cluster, b"k")
             fallback_node = cluster.node(others[0])
 
             async def put(value: bytes) -> None:
@@ -615,14 +603,13 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
     run(scenario())
 
 
-def test_an_update_that_is_kept_in_part_is_answered() -> None:
-    """Of keys that are partly our own and partly kept for others, the own part is answered at once and the
-    other one fails: whoever is last says so, and that it may have been applied.
-    """
+def test_transaction_whose_hinted_part_fails_reports_an_unknown_outcome() -> None:
+    """One key is a local record and succeeds at once. The other needs a hint, which cannot be stored. The
+    part that ends last reports the failure, and that the transaction may have been applied."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            primaries, others = fallbacks(cluster, b"k")
+            primaries, others = primaries_and_fallbacks(cluster, b"k")
             for name in primaries:
                 cluster.crash(name)
             await cluster.wait_until(cluster.is_agreed)
@@ -647,10 +634,9 @@ def test_an_update_that_is_kept_in_part_is_answered() -> None:
     run(scenario())
 
 
-def test_stamps_from_too_far_ahead_are_taken_by_nobody_and_their_writer_is_told_why() -> None:
-    """A node with a wrong clock must not win over all others for as long as it is ahead: it can
-    keep its write, and gets no acknowledgement for it until the clocks agree.
-    """
+def test_timestamps_too_far_ahead_are_rejected_and_the_error_names_the_clock() -> None:
+    """A node with a fast clock must not win over all others for as long as it is ahead. It keeps its write,
+    but gets no acknowledgement for it until the clocks agree."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -671,14 +657,13 @@ def test_stamps_from_too_far_ahead_are_taken_by_nobody_and_their_writer_is_told_
     run(scenario())
 
 
-def test_a_hint_that_finds_no_room_is_refused_by_itself() -> None:
-    """A fallback keeps a batch key by key: what it has kept reaches its owner, and is acknowledged; what it
-    has refused reaches nobody, or a client would read what was never written (D3).
-    """
+def test_full_hint_store_refuses_only_the_writes_that_do_not_fit() -> None:
+    """A fallback stores a batch key by key. A stored hint is acknowledged and reaches its owner. A refused
+    one reaches no node, or a client could read a refused write (D3)."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            primaries, others = fallbacks(cluster, b"k")
+            primaries, others = primaries_and_fallbacks(cluster, b"k")
             me = others[0]
             second = next(key for key in KEYS if cluster.preference(key) == cluster.preference(b"k"))
             for name in primaries:
@@ -712,14 +697,13 @@ def test_a_hint_that_finds_no_room_is_refused_by_itself() -> None:
     run(scenario())
 
 
-def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_written() -> None:
-    """What a stand-in finds unreadable it drops, which is a write. Where that fails, those who read are
-    answered all the same, and from the primaries that are left they get the value.
-    """
+def test_reads_succeed_despite_an_unreadable_hint_in_a_failed_hint_store() -> None:
+    """A fallback drops an unreadable hint, which is a write. If that fails, reads are still answered, with
+    the value from the remaining primaries."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            (first, second, down), (me, *_) = fallbacks(cluster, b"k")
+            (first, second, down), (me, *_) = primaries_and_fallbacks(cluster, b"k")
             await cluster.kill(down)
             mine = next(key for key in KEYS if me in cluster.preference(key)[:3])
             assert (await cluster.set(first, b"k", b"v", w=3)).ok
@@ -741,9 +725,8 @@ def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_writ
 
 
 def test_replicas_span_the_zones_and_a_whole_zone_may_go_down_and_come_back() -> None:
-    """A zone is what fails together: each key has a replica in the other one, writes go on, and all of it is
-    made good afterwards.
-    """
+    """A zone is a failure domain. Each key has a replica in the other zone, so writes continue, and all
+    replicas are repaired afterwards."""
 
     async def scenario() -> None:
         zones = ["a", "b", "a", "b", "a"]
@@ -772,8 +755,8 @@ def test_replicas_span_the_zones_and_a_whole_zone_may_go_down_and_come_back() ->
     run(scenario())
 
 
-def test_nodes_are_restarted_one_after_the_other_and_no_request_fails_at_the_others() -> None:
-    """A rolling upgrade is nothing that clients notice, but for what was in flight to the one that goes."""
+def test_rolling_restart_fails_no_request_at_the_other_nodes() -> None:
+    """Clients do not notice a rolling upgrade, except for requests in flight to the node that stops."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:

@@ -1,7 +1,7 @@
-"""The bugs that history found in stores of this kind, told to whole nodes.
+"""Known bugs of other Dynamo-style stores, replayed on whole nodes.
 
-Each ends with all replicas equal, every acknowledged value there or knowingly replaced, and no dot that two
-values share.
+Each scenario ends with all replicas equal, every acknowledged value present or causally replaced, and no dot
+shared by two values.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ KEY = b"k"
 HOUR_MS = 3_600_000
 
 
-def spoil(disk: SimFiles, text: bytes, directory: str = "log") -> None:
-    """Turn a bit of every copy of ``text`` on the medium."""
+def corrupt_copies(disk: SimFiles, text: bytes, directory: str = "log") -> None:
+    """Flip a bit in every copy of ``text`` on the disk."""
     found = 0
     for path in disk.paths():
         if f"/{directory}/" in path and path.endswith(".segment"):
@@ -42,10 +42,10 @@ def spoil(disk: SimFiles, text: bytes, directory: str = "log") -> None:
 
 
 async def loses(cluster: Cluster, name: str, how: str, last: bytes) -> None:
-    """Let a node lose what it has of a key whose last value is ``last``."""
+    """Make a node lose its copy of a key whose last value is ``last``."""
     match how:
         case "rot":
-            spoil(cluster.lives[name].disk, last)
+            corrupt_copies(cluster.lives[name].disk, last)
         case "wiped disk":
             cluster.crash(name)
             await cluster.restart(name, files=SimFiles())
@@ -56,13 +56,12 @@ async def loses(cluster: Cluster, name: str, how: str, last: bytes) -> None:
 
 
 @pytest.mark.parametrize("how", ["rot", "wiped disk", "power cut"])
-def test_z1_a_node_that_lost_its_clock_mints_no_dot_a_second_time(how: str) -> None:
-    """riak_kv#679. A writes k three times and loses its copy; its next write is dropped by the replicas as
-    known already, and read repair erases it at A. Here it is another actor after every loss.
-    """
+def test_z1_node_that_lost_its_vector_clock_reuses_no_dot(how: str) -> None:
+    """riak_kv#679. A writes k three times and loses its copy. The replicas drop its next write as already
+    known, and read repair erases it at A. Sadik uses a new actor after every loss."""
 
     async def scenario() -> None:
-        # Each write gets into a segment of its own before it is lost: an interval without a sync.
+        # The sync interval is so long that no write is synced before it is lost.
         async with Cluster(3, engine="log", storage={"sync_interval_ms": 3_600_000}) as cluster:
             ledger = Ledger()
             client = cluster.connect("n1")
@@ -85,10 +84,9 @@ def test_z1_a_node_that_lost_its_clock_mints_no_dot_a_second_time(how: str) -> N
 
 
 @pytest.mark.parametrize("how", ["rot", "wiped disk"])
-def test_z2_what_a_fallback_restores_does_not_bring_an_old_clock_back(how: str) -> None:
-    """kv679_fb. A's first write is on fallbacks, its next two on the other primaries; A loses the key, a read
-    restores the first write from the fallbacks, and A mints its second dot once more.
-    """
+def test_z2_value_restored_from_a_fallback_brings_no_old_vector_clock_back(how: str) -> None:
+    """kv679_fb. A's first write is on fallbacks, and its next two are on the other primaries. A loses the
+    key, a read restores the first write from the fallbacks, and A reuses its second dot."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -117,9 +115,9 @@ def test_z2_what_a_fallback_restores_does_not_bring_an_old_clock_back(how: str) 
             for value in (b"second", b"third"):
                 assert (await cluster.set(a, KEY, value, w=3)).ok
             ledger.look(cluster)
-            # A loses it, and sees only the fallbacks.
+            # A loses the key, and reaches only the fallbacks.
             if how == "rot":
-                spoil(cluster.lives[a].disk, b"third")
+                corrupt_copies(cluster.lives[a].disk, b"third")
             else:
                 cluster.crash(a)
             cluster.network.heal()
@@ -149,22 +147,22 @@ def test_z2_what_a_fallback_restores_does_not_bring_an_old_clock_back(how: str) 
     run(scenario())
 
 
-def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> None:
-    """kv679_fb2. Even with an actor a run: a replicated write finds the local record unreadable, is stored as
-    if nothing had been there, and the next local write claims to have seen what was lost.
-    """
+def test_z3_merge_does_not_treat_an_unreadable_record_as_absent() -> None:
+    """kv679_fb2, which occurs even with one actor per run. A replicated write finds the local record
+    unreadable, and is stored as if it were absent. The next local write then claims to have seen the lost
+    value."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             ledger = Ledger()
             a, b, _ = cluster.preference(KEY)
             await cluster.isolate(a)
-            # On B and C alone.
+            # Only B and C get this write.
             assert (await cluster.set(b, KEY, b"acknowledged")).ok
             ledger.look(cluster)
-            spoil(cluster.lives[b].disk, b"acknowledged")
+            corrupt_copies(cluster.lives[b].disk, b"acknowledged")
             before = cluster.node(b).store.actor
-            # A's write reaches B alone: a merge, not a write of B's own.
+            # A's write reaches only B, as a merge and not as a write that B coordinates.
             assert (await cluster.set(a, KEY, b"from a", w=1)).ok
             (item,) = [
                 (digest, _name(cluster, KEY), stored)
@@ -190,10 +188,9 @@ def _name(cluster: Cluster, key: bytes) -> bytes:
     return cluster.node("n1").store.records([(cluster.node("n1").buckets.get(b"0"), key)])[b"0", key].name
 
 
-def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alone() -> None:
-    """The doomstone. A delete is kept for a primary that is down; the key is written anew, and then the
-    tombstone comes. It has a dot of its own and hides what it has seen, nothing else.
-    """
+def test_z4_late_handoff_of_a_tombstone_does_not_delete_the_new_value() -> None:
+    """The doomstone. A fallback holds a delete for a primary that is down. The key is written again, and then
+    the tombstone arrives. It has its own dot, and hides only the values that it has seen."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -205,7 +202,7 @@ def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alo
             await cluster.wait_until(lambda: bool(cluster.kept(fallback_node, KEY)))
             tombstone = cluster.kept(fallback_node, KEY)
             assert versions.is_dead(tombstone)
-            # The stand-in is away while the key is written anew, and hands over when it is back.
+            # The fallback is isolated while the key is rewritten, and hands off when it is back.
             await cluster.isolate(fallback_node, *[name for name in cluster.lives if name != fallback_node])
             assert (await cluster.set(first, KEY, b"new")).ok
             await cluster.restart(third, agreed=False)
@@ -221,10 +218,9 @@ def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alo
     run(scenario())
 
 
-def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() -> None:
-    """The second doomstone. What a fallback still keeps of the delete is older than a hint may be, and goes;
-    and a copy of it that comes all the same hides nothing new.
-    """
+def test_z4_hinted_tombstone_is_not_delivered_once_it_may_have_been_purged() -> None:
+    """The second doomstone. The fallback's hint for the delete exceeds the age limit and expires. If a copy
+    of the tombstone arrives anyway, it hides no newer value."""
 
     async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
@@ -245,7 +241,8 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
             hints = cluster.node(fallback_node).hints
             await cluster.wait_until(lambda: hints.statistics().expired == 1, within_s=120)
             assert (await cluster.set(first, KEY, b"new")).ok
-            # The primary was away for longer than deletes are remembered: its old data may not come back.
+            # The primary was down for longer than tombstones are kept, so it may not return with its old
+            # data.
             with pytest.raises(WrongFormat, match="away"):
                 await cluster.restart(third, offset_ms=7 * HOUR_MS)
             await cluster.restart(third, files=SimFiles(), offset_ms=7 * HOUR_MS)
@@ -262,14 +259,13 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
     run(scenario())
 
 
-def test_a_delete_is_remembered_until_who_was_cut_off_has_heard_of_it() -> None:
-    """Cause: deletes were forgotten by their age alone, and a node that was cut off for longer, but ran on,
-    brought the deleted value back to all replicas.
-    """
+def test_tombstone_is_kept_until_the_isolated_node_has_it() -> None:
+    """Regression: tombstones were purged by age alone. A node that kept running but was isolated for longer
+    resurrected the deleted value on all replicas."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
-            # Until all nodes have said that they hold nothing but what is theirs.
+            # Wait until all nodes have reported that they hold only their own partitions.
             await cluster.wait_until(
                 lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values())
             )
@@ -288,10 +284,10 @@ def test_a_delete_is_remembered_until_who_was_cut_off_has_heard_of_it() -> None:
 
 
 @pytest.mark.parametrize("how", ["delete", "replace"])
-def test_an_old_value_that_goes_now_is_gone_everywhere(how: str) -> None:
-    """Cause: what a write replaced was forgotten by the age of the value, not of the write. A value of more
-    than ten days that another node, or a later run, deleted stayed on all other replicas, and came back.
-    """
+def test_deleting_or_replacing_an_old_value_takes_effect_on_all_replicas(how: str) -> None:
+    """Regression: the vector clock entry of a replaced value was pruned by the age of that value, not of the
+    write. A value older than ten days that another node or a later run deleted stayed on all other replicas,
+    and was resurrected."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
@@ -311,18 +307,17 @@ def test_an_old_value_that_goes_now_is_gone_everywhere(how: str) -> None:
             await cluster.collect(8.1)
             await cluster.heal()
             await cluster.settle()
-            left = [b"new"] if how == "replace" else []
+            expected = [b"new"] if how == "replace" else []
             assert {name: cluster.values(name, KEY) for name in cluster.names} == dict.fromkeys(
-                cluster.names, left
+                cluster.names, expected
             )
 
     run(scenario())
 
 
 def test_a_run_before_the_clock_was_set_does_not_count_as_a_long_absence() -> None:
-    """A machine may start its nodes before it knows the time. The next start would be refused, and the
-    operator told to move the data away.
-    """
+    """A machine may start its nodes before its clock is set. The next start would be refused, with the advice
+    to move the data away."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -338,10 +333,9 @@ def test_a_run_before_the_clock_was_set_does_not_count_as_a_long_absence() -> No
     run(scenario())
 
 
-def test_z5_a_restored_backup_mints_under_another_actor_and_is_brought_up_to_date() -> None:
-    """kv679_uid. A copy of a data directory knows less than the node has written since: with the same actor
-    it would mint the same dots for other values.
-    """
+def test_z5_restored_backup_uses_a_new_actor_and_is_brought_up_to_date() -> None:
+    """kv679_uid. A copy of a data directory lacks the node's later writes. With the same actor, it would
+    reuse their dots for other values."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -367,10 +361,9 @@ def test_z5_a_restored_backup_mints_under_another_actor_and_is_brought_up_to_dat
     run(scenario())
 
 
-def test_z5_a_cloned_directory_is_refused_beside_the_node_that_it_was_copied_from() -> None:
-    """Two processes of one id would answer for each other: the cluster keeps the one that it has, and the
-    other one is alone and serves nobody.
-    """
+def test_z5_clone_of_a_running_nodes_directory_is_refused() -> None:
+    """Two processes with one node id would answer for each other. The cluster keeps the original, and the
+    clone stays isolated and serves no request."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -397,10 +390,9 @@ def original_disk(cluster: Cluster) -> SimFiles:
     return cluster.lives["n3"].disk
 
 
-def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() -> None:
-    """What the disk has of before is not known any more: nothing more is acknowledged there, the others go
-    on, and the reopened directory mints as somebody else (S6).
-    """
+def test_after_a_failed_fsync_a_node_refuses_writes_and_restarts_with_a_new_actor() -> None:
+    """It is unknown which earlier writes reached the disk. The node acknowledges no more writes, the other
+    nodes keep serving, and the reopened directory gets a new actor (S6)."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
@@ -427,7 +419,7 @@ def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() 
 
 
 def test_writes_of_one_node_through_all_its_runs_never_share_a_dot() -> None:
-    """Clock back, lost tail, wiped disk: none of them is a way to the same actor and stamp again (M3, D1)."""
+    """Neither a clock set back, a lost log tail nor a wiped disk repeats an actor and timestamp (M3, D1)."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -449,8 +441,8 @@ def test_writes_of_one_node_through_all_its_runs_never_share_a_dot() -> None:
     run(scenario())
 
 
-def test_an_acknowledged_write_outlives_the_loss_of_its_coordinator_for_ever() -> None:
-    """W=2 of three: one disk may burn, any one."""
+def test_acknowledged_write_survives_the_loss_of_its_coordinators_disk() -> None:
+    """With W=2 of three, any one disk may be lost."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:

@@ -1,4 +1,4 @@
-"""Deadlines, memory and figures of requests that do not go well, and what a neighbour's failure costs."""
+"""Deadlines, memory accounting and metrics of failing requests, and their effect on other requests."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.node.cluster import BUCKET, Cluster, run
 KEY = b"k"
 
 
-def test_an_update_has_one_deadline_and_not_one_for_its_read_and_one_for_its_write() -> None:
-    """The others answer the read in time, and then not any more."""
+def test_read_and_write_of_an_update_share_one_deadline() -> None:
+    """The other replicas answer the read in time, and then stop responding."""
 
     async def scenario() -> None:
         peers = {"peer_timeout_ms": 30_000, "heartbeat_interval_ms": 1000, "takeover_ms": 10_000}
@@ -44,8 +44,8 @@ def test_an_update_has_one_deadline_and_not_one_for_its_read_and_one_for_its_wri
     run(scenario())
 
 
-def test_what_was_read_too_late_is_not_written() -> None:
-    """Deadlines are looked at now and then, and an answer may come in between."""
+def test_update_is_not_committed_after_its_deadline() -> None:
+    """Deadlines are checked periodically, so a late read response may arrive between two checks."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -65,7 +65,7 @@ def test_what_was_read_too_late_is_not_written() -> None:
 
 
 def test_updates_that_are_refused_are_counted_as_refused() -> None:
-    """As plain writes are: an operator's alarm looks at them."""
+    """Like refused blind writes, because operators alert on this metric."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -85,31 +85,32 @@ def test_updates_that_are_refused_are_counted_as_refused() -> None:
     run(scenario())
 
 
-def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> None:
-    """n1 has lost its disk and n3 stands still: each batch of reads keeps megabytes that nobody counts."""
+def test_received_version_sets_count_as_in_flight_until_the_last_replica_answers() -> None:
+    """n1 has lost its data and n3 hangs. Each batch of reads holds megabytes, which must count for the
+    limit."""
 
     async def scenario() -> None:
         peers = {"in_flight_bytes_max": 4 << 20, "peer_timeout_ms": 5000, "heartbeat_interval_ms": 500}
-        async with Cluster(3, peers=peers, limits={"request_timeout_ms": 5000}) as one:
+        async with Cluster(3, peers=peers, limits={"request_timeout_ms": 5000}) as cluster:
             keys = [b"k%d" % number for number in range(12)]
             for key in keys:
-                assert (await one.set("n2", key, key * 300_000, w=3)).ok
-                one.put("n1", key, b"")
-            one.cut("n1", "n3")
-            pending_batches = one.node("n1").batches
-            replies = [await one.get("n1", key) for key in keys]
+                assert (await cluster.set("n2", key, key * 300_000, w=3)).ok
+                cluster.put("n1", key, b"")
+            cluster.cut("n1", "n3")
+            pending_batches = cluster.node("n1").batches
+            replies = [await cluster.get("n1", key) for key in keys]
             assert replies[0].ok
-            theirs = {
-                id(one): len(one)
+            remote_sizes = {
+                id(encoded): len(encoded)
                 for pending in pending_batches.quorums.in_flight
                 for sets in (pending.merged, *pending.remote_sets.values())
-                for one in sets.values()
-                if one
+                for encoded in sets.values()
+                if encoded
             }
-            held = sum(theirs.values())
+            held = sum(remote_sizes.values())
             assert held <= 5 << 20
-            one.network.heal()
-            await one.pass_s(10)
+            cluster.network.heal()
+            await cluster.pass_s(10)
 
     run(scenario())
 
@@ -118,10 +119,10 @@ KEY = b"k"
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_flush_of_all_that_fails_on_the_way_says_that_some_is_gone(
+def test_flushall_that_fails_midway_reports_that_it_may_have_been_applied(
     nodes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The disk takes the first buckets only."""
+    """The disk fills up after the first buckets."""
 
     async def scenario() -> None:
         async with Cluster(nodes, engine="log") as cluster:
@@ -145,8 +146,8 @@ def test_a_flush_of_all_that_fails_on_the_way_says_that_some_is_gone(
 
 
 @asynccontextmanager
-async def behind(cluster: Cluster, name: str) -> AsyncIterator[None]:
-    """A node knows only the layout that it founded, as after a power cut or in the moment of a commit."""
+async def with_stale_layout(cluster: Cluster, name: str) -> AsyncIterator[None]:
+    """A node knows only the layout that it founded, as after a power cut or during a commit."""
     view = cluster.node(name).members.view
     old = Layout.founded(view.layout.nodes[0], view.layout.partitions, view.layout.replicas)
     cluster.node(name).takeover.on_view(View(view.number + 1, old, NodeId(name), ()))
@@ -155,12 +156,12 @@ async def behind(cluster: Cluster, name: str) -> AsyncIterator[None]:
 
 
 def test_an_http_write_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_node() -> None:
-    """W is 3 by the request, and one node has it."""
+    """The request has W=3, and the node with the stale layout sees only itself."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
             (key,) = cluster.keys_of(["n1", "n2", "n3"])
-            async with behind(cluster, "n1"):
+            async with with_stale_layout(cluster, "n1"):
                 with pytest.raises(Unavailable):
                     await cluster.plain("n4").write(
                         BUCKET, key, b"v", context=None, metadata=b"", options=RequestOptions(w=3)
@@ -171,25 +172,24 @@ def test_an_http_write_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_no
 
 
 def test_a_command_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_node() -> None:
-    """The same for what Redis clients send beside plain SETs."""
+    """The same for Redis commands other than a blind SET."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
             (key,) = cluster.keys_of(["n1", "n2", "n3"])
             client = cluster.connect("n4")
-            async with behind(cluster, "n1"):
+            async with with_stale_layout(cluster, "n1"):
                 assert (await client.call(b"APPEND", key, b"v")).startswith(b"-UNAVAILABLE")
             assert cluster.values("n1", key) == []
 
     run(scenario())
 
 
-def test_a_bucket_that_a_coordinator_cannot_record_fails_nobody_elses_forward(
+def test_bucket_that_a_coordinator_cannot_store_fails_no_other_forwarded_request(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its disk is full: another replica takes the write to a new bucket, and the read that came with it is
-    answered.
-    """
+    """Its disk is full. Another replica coordinates the write to the new bucket, and the read that was
+    forwarded with it is answered."""
 
     async def scenario() -> None:
         async with Cluster(4) as cluster:
@@ -223,7 +223,7 @@ def forwarded(key: bytes, ttl_ms: int) -> bytes:
     return packets.encode_operations(batch, bytes(4), 1000, 0)
 
 
-def test_one_nodes_impossible_ttl_does_not_cost_the_others_their_writes() -> None:
+def test_invalid_ttl_from_one_node_does_not_fail_the_writes_of_others() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             peers = cluster.node("n1").peers
@@ -236,8 +236,8 @@ def test_one_nodes_impossible_ttl_does_not_cost_the_others_their_writes() -> Non
 
 
 @pytest.mark.parametrize("writes", [False, True])
-def test_stored_sets_count_while_the_last_replica_has_not_answered(writes: bool) -> None:
-    """Those that reads hold; writes do not need theirs any more."""
+def test_local_version_sets_count_as_in_flight_until_the_last_replica_answers(writes: bool) -> None:
+    """Only for reads, because writes no longer need theirs."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

@@ -1,6 +1,5 @@
-"""Requests while the layout changes: writes reach the replicas of both layouts, and no client sees a refusal
-because one node has heard of a step before another.
-"""
+"""Requests during rebalancing: writes reach the replicas of both layouts, and no request is refused because
+one node has learned of a step before another."""
 
 from __future__ import annotations
 
@@ -21,15 +20,15 @@ KEYS = [b"key-%d" % number for number in range(200)]
 
 
 def learn(cluster: Cluster, layout: Layout, *names: str) -> None:
-    """Nodes hear of a layout now; the others by gossip."""
+    """Give a layout to some nodes now. The others learn of it by gossip."""
     for name in names or cluster.names:
         members = cluster.node(name).members
         members.state.merge(LayoutState(layout).export())
         members._apply_changes()
 
 
-def without(cluster: Cluster, name: str) -> Layout:
-    """The next layout, whose data is still to be copied: one node leaves."""
+def layout_without(cluster: Cluster, name: str) -> Layout:
+    """The next layout, in which one node leaves, at the start of its copying step."""
     before = cluster.node(cluster.names[0]).members.state.layout
     return replace(
         next_layout(before, [LayoutChange("leave", cluster.configs[name].node_id)]),
@@ -39,20 +38,20 @@ def without(cluster: Cluster, name: str) -> Layout:
 
 
 def owners(cluster: Cluster, key: bytes) -> tuple[list[str], list[str]]:
-    """Nodes that should hold a key, of now and of next."""
+    """A key's current primaries and its next ones."""
     view = cluster.node(cluster.names[0]).members.view
     targets, partition = view.targets(3), view.partition_of(cluster.digest(key))
     also = targets.also or targets
-    now, following = ([str(view.nodes[i]) for i in it.primaries[partition]] for it in (targets, also))
+    now, following = ([str(view.nodes[i]) for i in each.primaries[partition]] for each in (targets, also))
     return now, following
 
 
-def test_writes_reach_the_replicas_of_both_layouts_and_reads_ask_the_first() -> None:
-    """Wherever they come from, plain ones and updates alike."""
+def test_writes_reach_the_replicas_of_both_layouts_and_reads_see_them() -> None:
+    """From any node, for both blind writes and updates."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            for layout in ((first := without(cluster, "n5")), first.advanced()):
+            for layout in ((first := layout_without(cluster, "n5")), first.advanced()):
                 learn(cluster, layout)
                 for name in cluster.names:
                     value = b"%s-%d" % (name.encode(), layout.mark)
@@ -66,8 +65,8 @@ def test_writes_reach_the_replicas_of_both_layouts_and_reads_ask_the_first() -> 
                 await cluster.pass_s(0.1)
                 for key in KEYS:
                     now, following = owners(cluster, key)
-                    wanted = value + b"!" * (key == KEYS[0])
-                    assert [cluster.values(name, key) for name in {*now, *following}] == [[wanted]] * len(
+                    expected = value + b"!" * (key == KEYS[0])
+                    assert [cluster.values(name, key) for name in {*now, *following}] == [[expected]] * len(
                         {*now, *following}
                     )
 
@@ -75,11 +74,11 @@ def test_writes_reach_the_replicas_of_both_layouts_and_reads_ask_the_first() -> 
 
 
 def test_a_write_needs_its_quorum_among_the_next_replicas_too() -> None:
-    """Two of three that hold a key next are cut off: W of the others are no answer."""
+    """Two of the key's three next replicas are cut off, so W of its current replicas are not enough."""
 
     async def scenario() -> None:
         async with Cluster(6) as cluster:
-            learn(cluster, without(cluster, "n6"))
+            learn(cluster, layout_without(cluster, "n6"))
             key = next(key for key in KEYS if "n6" in owners(cluster, key)[0])
             now, following = owners(cluster, key)
             (new,) = set(following) - set(now)
@@ -95,7 +94,7 @@ def test_a_write_needs_its_quorum_among_the_next_replicas_too() -> None:
             await cluster.wait_until(
                 lambda: not cluster.sees(coordinator, new) and not cluster.sees(coordinator, last)
             )
-            # Others stand in for them from then on, and keep hints.
+            # From then on, fallbacks store hints for them.
             assert (await cluster.set(coordinator, key, b"w")).ok
             refused = await cluster.set(coordinator, key, b"x", pw=2)
             assert refused.refused
@@ -104,19 +103,19 @@ def test_a_write_needs_its_quorum_among_the_next_replicas_too() -> None:
     run(scenario())
 
 
-def told_first(late: str) -> list[str]:
-    """Who hears of a step before the others: the node that clients ask, or all others."""
+def first_to_learn(late: str) -> list[str]:
+    """The nodes that learn of a step first: either the clients' node, or all others."""
     return ["n1"] if late == "others" else ["n2", "n3", "n4", "n5"]
 
 
 def steps(cluster: Cluster) -> list[Layout]:
-    first = without(cluster, "n5")
+    first = layout_without(cluster, "n5")
     return [first, first.advanced(), first.advanced().advanced()]
 
 
 @pytest.mark.parametrize("late", ["others", "asked"])
-def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: str) -> None:
-    """What a node refuses because one of the two is behind is routed again, in the order of each client."""
+def test_clients_do_not_notice_that_nodes_learn_of_a_layout_at_different_times(late: str) -> None:
+    """A request that is refused because two nodes' layouts differ is routed again, in each client's order."""
 
     async def scenario() -> None:
         async with Cluster(
@@ -125,8 +124,8 @@ def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: s
             rng = random.Random(late)
             for layout in steps(cluster):
                 clients = [cluster.connect("n1") for _ in range(4)]
-                learn(cluster, layout, *told_first(late))
-                wanted = []
+                learn(cluster, layout, *first_to_learn(late))
+                expected = []
                 for number, client in enumerate(clients):
                     value = b"%d-%d" % (layout.mark, number)
                     for key in rng.sample(KEYS, 40):
@@ -134,8 +133,8 @@ def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: s
                         client.send(
                             command(b"SET", own, value), command(b"GET", own), command(b"SET", own, b"")
                         )
-                    wanted.append([OK, bulk(value), OK] * 40)
-                for client, replies in zip(clients, wanted, strict=True):
+                    expected.append([OK, bulk(value), OK] * 40)
+                for client, replies in zip(clients, expected, strict=True):
                     assert await client.wait(len(replies)) == replies
                 await cluster.wait_until(cluster.is_agreed)
 
@@ -151,7 +150,7 @@ def test_a_write_with_context_finds_its_coordinator_while_nodes_learn_of_a_layou
             values = cluster.plain("n1")
             for layout in steps(cluster):
                 contexts = [(await values.read(BUCKET, key, RequestOptions())).context for key in KEYS]
-                learn(cluster, layout, *told_first(late))
+                learn(cluster, layout, *first_to_learn(late))
                 value = b"%d" % layout.mark
                 for key, context in zip(KEYS, contexts, strict=True):
                     await values.write(
@@ -166,7 +165,7 @@ def test_a_write_with_context_finds_its_coordinator_while_nodes_learn_of_a_layou
 
 @pytest.mark.parametrize("late", ["others", "asked"])
 def test_updates_find_their_coordinator_while_nodes_learn_of_a_layout(late: str) -> None:
-    """Each is done once."""
+    """Each update is applied exactly once."""
 
     async def scenario() -> None:
         async with Cluster(
@@ -174,37 +173,37 @@ def test_updates_find_their_coordinator_while_nodes_learn_of_a_layout(late: str)
         ) as cluster:
             for number, layout in enumerate(steps(cluster)):
                 client = cluster.connect("n1")
-                learn(cluster, layout, *told_first(late))
+                learn(cluster, layout, *first_to_learn(late))
                 for key in KEYS:
                     client.send(2 * command(b"APPEND", key, b"x"))
-                wanted = [b":%d\r\n" % (2 * number + 1), b":%d\r\n" % (2 * number + 2)] * len(KEYS)
-                assert await client.wait(len(wanted)) == wanted
+                expected = [b":%d\r\n" % (2 * number + 1), b":%d\r\n" % (2 * number + 2)] * len(KEYS)
+                assert await client.wait(len(expected)) == expected
                 await cluster.wait_until(cluster.is_agreed)
 
     run(scenario())
 
 
 @pytest.mark.parametrize("turns", range(1, 9))
-def test_an_update_moves_on_with_its_coordinator(turns: int) -> None:
-    """Between its read and its write a node has become none of the key's replicas."""
+def test_update_follows_a_change_of_its_coordinator(turns: int) -> None:
+    """Between the update's read and its write, the coordinator stops being a replica of the key."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            learn(cluster, copying := without(cluster, "n5"))
+            learn(cluster, copying := layout_without(cluster, "n5"))
             keys = [key for key in KEYS if owners(cluster, key)[0][0] == "n5"][:10]
-            here, through = ([cluster.connect(name) for _ in keys] for name in ("n5", "n1"))
-            for client, key in zip([*here, *through], 2 * keys, strict=True):
+            direct, forwarded = ([cluster.connect(name) for _ in keys] for name in ("n5", "n1"))
+            for client, key in zip([*direct, *forwarded], 2 * keys, strict=True):
                 client.send(command(b"APPEND", key, b"x"))
             await cluster.turns(turns)
             learn(cluster, copying.advanced())
-            for client in [*here, *through]:
+            for client in [*direct, *forwarded]:
                 assert (await client.wait(1))[0] in (b":1\r\n", b":2\r\n")
 
     run(scenario())
 
 
-def test_the_oldest_view_is_that_of_the_oldest_batch_under_way() -> None:
-    """Until its last write by the layout before has ended, a node does not act by the new one."""
+def test_oldest_view_is_that_of_the_oldest_batch_in_flight() -> None:
+    """A node does not count as using the new layout until its last write under the previous one has ended."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -213,7 +212,7 @@ def test_the_oldest_view_is_that_of_the_oldest_batch_under_way() -> None:
             assert batches.oldest_view() == before
             cluster.cut("n3")
             request = cluster.submit("n1", [(SET, KEYS[0], b"v")])
-            learn(cluster, without(cluster, "n3"), "n1")
+            learn(cluster, layout_without(cluster, "n3"), "n1")
             assert batches.view.number > before
             assert batches.oldest_view() == before
             cluster.submit("n1", [(SET, KEYS[1], b"v")])
@@ -225,12 +224,12 @@ def test_the_oldest_view_is_that_of_the_oldest_batch_under_way() -> None:
     run(scenario())
 
 
-def test_requests_on_whole_buckets_while_data_moves() -> None:
-    """Keys are counted and listed where reads look for them; a flush hides them everywhere."""
+def test_bucket_wide_requests_work_during_rebalancing() -> None:
+    """Keys are counted and listed on the replicas that serve reads. A flush hides them on all nodes."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            learn(cluster, without(cluster, "n5"))
+            learn(cluster, layout_without(cluster, "n5"))
             await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in KEYS]))
             await cluster.pass_s(0.1)
             coordinator = cluster.node("n1")

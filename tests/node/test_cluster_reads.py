@@ -1,5 +1,4 @@
-"""Reads over replicas that differ: what is answered, and that whoever was behind is brought up to date
-(Dynamo 5, read repair)."""
+"""Reads from divergent replicas: their result, and read repair (Dynamo 5)."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ KEY = b"k"
 
 
 async def two_versions(cluster: Cluster) -> tuple[bytes, bytes]:
-    """Write a key twice; its version set after each."""
+    """Write a key twice, and return its version set after each write."""
     assert (await cluster.set("n1", KEY, b"old")).ok
     await cluster.wait_until(lambda: cluster.equal() and bool(cluster.holds("n3", KEY)))
     old = cluster.holds("n1", KEY)
@@ -26,7 +25,6 @@ async def two_versions(cluster: Cluster) -> tuple[bytes, bytes]:
 
 @pytest.mark.parametrize("behind", ["stale", "missing", "unreadable"])
 def test_a_read_repairs_a_replica_that_is_behind(behind: str) -> None:
-    """A replica that missed a write would miss it for ever if nobody told it: whoever reads finds out."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -48,8 +46,8 @@ def test_a_read_repairs_a_replica_that_is_behind(behind: str) -> None:
 
 
 @pytest.mark.parametrize("behind", ["stale", "missing"])
-def test_a_coordinator_that_is_behind_answers_what_the_others_know_and_takes_it_over(behind: str) -> None:
-    """Its own copy is one of R, not the truth."""
+def test_stale_coordinator_returns_the_newer_value_and_repairs_itself(behind: str) -> None:
+    """Its local copy is only one of R responses."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -62,8 +60,8 @@ def test_a_coordinator_that_is_behind_answers_what_the_others_know_and_takes_it_
     run(scenario())
 
 
-def test_replicas_with_different_siblings_come_to_have_all_of_them() -> None:
-    """Writes on two sides of a cut are both true: a read joins them, and neither is lost."""
+def test_replicas_with_different_siblings_converge_to_all_of_them() -> None:
+    """Writes on both sides of a network partition are valid. A read merges them, and neither is lost."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -81,8 +79,8 @@ def test_replicas_with_different_siblings_come_to_have_all_of_them() -> None:
     run(scenario())
 
 
-def test_a_read_error_at_a_replica_neither_counts_nor_is_it_not_found() -> None:
-    """An unreadable record may be anything: taken for "nothing" it would hide an acknowledged write (S5)."""
+def test_read_error_at_a_replica_counts_neither_for_the_quorum_nor_as_not_found() -> None:
+    """An unreadable record may hold anything. Treating it as absent could hide an acknowledged write (S5)."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -97,7 +95,7 @@ def test_a_read_error_at_a_replica_neither_counts_nor_is_it_not_found() -> None:
                 ("n3", "cannot read its record"),
             ]
             assert not reply.error.maybe_applied
-            # It was a read, and what can be read goes to those that cannot.
+            # Read repair still sends the readable copy to the other replicas.
             await cluster.wait_until(
                 lambda: (cluster.values("n2", KEY), cluster.values("n3", KEY)) == ([b"new"], [b"new"])
             )
@@ -107,13 +105,13 @@ def test_a_read_error_at_a_replica_neither_counts_nor_is_it_not_found() -> None:
 
 
 def test_a_read_error_of_the_coordinator_itself_does_not_count_either() -> None:
-    """Its own disk is no better than another's: R others have to answer, and they do."""
+    """R other replicas have to answer instead, and they do."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await two_versions(cluster)
             cluster.engines["n1"].spoil(cluster.digest(KEY))
-            # The plain way gives it up to the one that can wait for others.
+            # The fast path leaves the read to the slow path, which can wait for the other replicas.
             assert (await cluster.get("n1", KEY)).status == columns.AGAIN
             record = await cluster.read("n1", KEY, options=RequestOptions(r=2))
             assert not isinstance(record, Exception)
@@ -125,8 +123,8 @@ def test_a_read_error_of_the_coordinator_itself_does_not_count_either() -> None:
     run(scenario())
 
 
-def test_what_nobody_can_read_is_an_error_for_every_kind_of_request() -> None:
-    """GET would say "not there", and a DEL "0", of what is there and only cannot be read."""
+def test_record_unreadable_on_all_replicas_is_an_error_for_every_kind_of_request() -> None:
+    """Otherwise GET would return nil, and DEL 0, for a key that exists but is unreadable."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -142,8 +140,8 @@ def test_what_nobody_can_read_is_an_error_for_every_kind_of_request() -> None:
     run(scenario())
 
 
-def test_a_read_asks_with_a_fingerprint_and_equal_replicas_send_no_value_back() -> None:
-    """Ten thousand times "the same" must not cost ten thousand values on the wire."""
+def test_read_sends_a_fingerprint_and_equal_replicas_return_no_value() -> None:
+    """Confirming that replicas are equal must not cost their values on the wire."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -164,10 +162,9 @@ def received(cluster: Cluster, name: str) -> int:
 
 
 def test_operations_of_one_batch_on_a_key_take_effect_in_their_order_on_every_replica() -> None:
-    """Cause: replicas merge the writes of a batch before they compare its reads, so every read that a later
-    write of the same batch had overtaken showed that write: a pipeline saw its own future. Cure: such a read
-    is compared after the last write, and shows what was there at its place.
-    """
+    """Regression: replicas merge the writes of a batch before they compare its reads, so a read returned a
+    later write of the same pipeline. Now such a read is compared after the last write, and returns the value
+    at its own position in the batch."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -188,8 +185,8 @@ def test_operations_of_one_batch_on_a_key_take_effect_in_their_order_on_every_re
     run(scenario())
 
 
-def test_a_read_that_its_batch_overtakes_still_shows_what_only_others_know() -> None:
-    """The own future is left out, not what others wrote before: R and W overlap for these reads too."""
+def test_read_before_a_write_in_its_batch_still_sees_newer_remote_values() -> None:
+    """Only the batch's own later writes are excluded, so R and W overlap for these reads too."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -211,8 +208,9 @@ def test_a_read_that_its_batch_overtakes_still_shows_what_only_others_know() -> 
     run(scenario())
 
 
-def test_reads_that_differ_late_still_repair() -> None:
-    """It answers at R and lingers for N: the slowest replica is the one most likely to be behind."""
+def test_response_after_the_quorum_still_triggers_read_repair() -> None:
+    """A read returns at R responses but waits for N, because the slowest replica is the most likely to be
+    stale."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -227,8 +225,8 @@ def test_reads_that_differ_late_still_repair() -> None:
     run(scenario())
 
 
-def test_a_delete_that_cannot_look_for_its_key_does_not_say_that_nothing_was_done() -> None:
-    """It has its quorum for the write, and none for the read that counts."""
+def test_delete_without_a_read_quorum_reports_that_it_may_have_been_applied() -> None:
+    """It has its write quorum, but no quorum for the read that counts the deleted keys."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

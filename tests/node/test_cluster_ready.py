@@ -1,4 +1,4 @@
-"""When a node serves, and what it says while it cannot."""
+"""When a node is ready to serve, and what it reports while it is not."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from tests.node.cluster import Cluster, run
 async def lose(nodes: Cluster, *names: str) -> None:
     for name in names:
         nodes.crash(name)
-    core = nodes.node("n1")
-    await nodes.wait_until(lambda: sum(core.batches.view.up) == 1, "they are missed")
+    node = nodes.node("n1")
+    await nodes.wait_until(lambda: sum(node.batches.view.up) == 1, "they are missed")
 
 
-def test_a_node_that_could_serve_is_not_starting_any_more() -> None:
-    """Cause: whether the node was ever ready was asked at each server's first request. One that came after
-    the loss of a majority was told that the node is starting, and never what was required and received.
-    """
+def test_node_that_was_ready_once_no_longer_reports_that_it_is_starting() -> None:
+    """Regression: whether the node was ever ready was checked at each server's first request. If that came
+    after the loss of a majority, the error said that the node is starting, without the required and received
+    replica counts."""
 
     async def scenario() -> None:
         async with Cluster(3) as nodes:
@@ -29,8 +29,8 @@ def test_a_node_that_could_serve_is_not_starting_any_more() -> None:
     run(scenario())
 
 
-def test_a_node_that_never_could_is_starting() -> None:
-    """A restart without the others: clients wait and ask again by themselves."""
+def test_node_that_was_never_ready_is_starting() -> None:
+    """After a restart without the other nodes, clients should wait and retry by themselves."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as nodes:

@@ -1,4 +1,4 @@
-"""Scripts in a cluster: they run where their keys are coordinated, and any node knows them."""
+"""Scripts in a cluster run at their keys' coordinator, and every node knows the loaded scripts."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ KEY = b"k"
 COUNT = b"redis.call('append', KEYS[1], 'x') return redis.call('strlen', KEYS[1])"
 
 
-def test_scripts_from_all_nodes_meet_at_one_coordinator() -> None:
-    """So none of them misses what another one did."""
+def test_scripts_from_all_nodes_run_at_one_coordinator() -> None:
+    """So each of them sees the writes of all earlier ones."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -48,7 +48,7 @@ def test_script_that_names_no_keys_finds_its_coordinator() -> None:
 
 @pytest.mark.parametrize("way", ["alone", "with others", "in a transaction"])
 def test_script_with_several_keys_runs_elsewhere_once_its_node_can_store_nothing(way: str) -> None:
-    """The node finds out at the commit."""
+    """The node notices its full disk only at the commit."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -71,8 +71,8 @@ def test_script_with_several_keys_runs_elsewhere_once_its_node_can_store_nothing
     run(scenario())
 
 
-def test_any_node_knows_a_script_that_one_was_given() -> None:
-    """Clients whose connections end at several nodes load a script once, and name it by its digest then."""
+def test_script_loaded_on_one_node_is_known_to_all() -> None:
+    """Clients with connections to several nodes load a script once, and then call it by its digest."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -123,7 +123,7 @@ def test_script_clears_keys_of_all_nodes() -> None:
 
 
 def test_keys_of_several_partitions_need_nodes_that_hold_all() -> None:
-    """Where another node coordinates some of them there is no common commit."""
+    """If another node coordinates some of the keys, they cannot be committed together."""
 
     async def scenario(count: int) -> bytes:
         async with Cluster(count) as cluster:

@@ -1,4 +1,4 @@
-"""Small values of the cluster, and the files beside them, are as durable as a restart needs."""
+"""Durability of the cluster's system values and of the data directory's files."""
 
 from __future__ import annotations
 

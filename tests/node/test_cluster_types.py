@@ -1,4 +1,4 @@
-"""Counters and collections through a node that has missed what the others know."""
+"""Counters and collections, updated through a node that has missed writes."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ KEY = b"k"
 
 
 @pytest.mark.parametrize("first", ["n1", "n2"])
-def test_an_increment_that_meets_an_unknown_delete_counts_once(first: str) -> None:
-    """Where it goes on with a series that the delete has ended, it is repeated. Where it begins one, that is
-    above the delete already, and what is missing is the hash alone.
-    """
+def test_increment_through_a_node_that_missed_a_delete_counts_once(first: str) -> None:
+    """If it continues a series that the delete has ended, it is repeated. If it begins a series, that is
+    already newer than the delete, and only the hash itself is missing."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

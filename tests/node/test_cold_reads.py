@@ -1,4 +1,5 @@
-"""A request for a record outside the page cache waits for the disk alone, and gets the usual answer."""
+"""A request for a record outside the page cache waits for the disk, blocks no other, and gets its usual
+reply."""
 
 from __future__ import annotations
 
@@ -196,7 +197,7 @@ def test_a_write_is_dropped_if_its_client_gives_up_during_the_disk_read():
 
 
 @pytest.mark.parametrize("count", [1, 5])
-def test_gets_and_puts_of_a_program_wait_for_the_disk_until_their_deadline(count):
+def test_embedded_gets_and_puts_wait_for_the_disk_until_their_deadline(count):
     async def scenario():
         async with cold_cluster(count, [("SET", "cold", "2"), ("SET", "other", "3")]) as (nodes, disks):
             for name in nodes.names:

@@ -1,8 +1,8 @@
-"""Values that live for a while, replaced by their context with others that live shorter, longer or for ever.
+"""Values with a TTL, replaced through their context by values with a shorter, longer or no TTL.
 
-One replica acknowledges everything and stores nothing of it, until most values have expired at the others,
-which have collected them. Then another one does. Both coordinate writes, too, and bring nothing back. A
-small model says which values a key has.
+One replica acknowledges all writes without storing them, until most values have expired and been collected at
+the other replicas. Then another replica does the same. Both also coordinate writes, and must resurrect
+nothing. A small model predicts each key's values.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ import pytest
 from tests.node.cluster import Cluster, NodeClient, run
 
 KEYS = [b"k%d" % number for number in range(24)]
-TIMES_MS = (0, 0, 60, 300, 1200, 4000, 60_000)
-"""To live; 0: for ever."""
+TTLS_MS = (0, 0, 60, 300, 1200, 4000, 60_000)
+"""0 means no TTL."""
 LONG_MS, SHORT_MS = (0, 0, 4000, 60_000), (60, 300, 1200)
 MARGIN_MS = 4
 NEVER = 1 << 62
@@ -35,14 +35,14 @@ class Value(NamedTuple):
 
 
 class Context(NamedTuple):
-    """As a client holds it, and the numbers of the writes that it has seen."""
+    """A client's context, and the numbers of the writes that it has seen."""
 
     text: bytes
     seen: frozenset[int]
 
 
-class Key:
-    """What a key must have."""
+class KeyModel:
+    """The expected values of a key."""
 
     def __init__(self) -> None:
         self.values: dict[int, Value] = {}
@@ -51,7 +51,7 @@ class Key:
 
     def write(self, value: Value, seen: frozenset[int]) -> frozenset[int]:
         self.writes += 1
-        self.values = {number: one for number, one in self.values.items() if number not in seen}
+        self.values = {number: sibling for number, sibling in self.values.items() if number not in seen}
         self.values[self.writes] = value
         return seen | {self.writes}
 
@@ -61,15 +61,15 @@ class Key:
         )
 
     def newest(self, now_ms: int) -> bytes | None:
-        """The newest event hides all others, also when it is over."""
-        one = self.values[max(self.values)] if self.values else Value(None, 0)
-        return one.payload if one.ends_ms > now_ms else None
+        """The newest write hides all others, even after it has expired."""
+        latest = self.values[max(self.values)] if self.values else Value(None, 0)
+        return latest.payload if latest.ends_ms > now_ms else None
 
     def is_sure(self, now_ms: int) -> bool:
         return all(abs(value.ends_ms - now_ms) > MARGIN_MS for value in self.values.values())
 
 
-async def check(cluster: Cluster, client: NodeClient, name: bytes, key: Key) -> None:
+async def check(cluster: Cluster, client: NodeClient, name: bytes, key: KeyModel) -> None:
     """Read a key, compare with the model, and keep the context."""
     now_ms = cluster.lives["n1"].clock.wall_ms()
     if not key.is_sure(now_ms):
@@ -87,13 +87,13 @@ async def check(cluster: Cluster, client: NodeClient, name: bytes, key: Key) -> 
     )
 
 
-async def story(seed: int) -> None:
+async def scenario(seed: int) -> None:
     rng = random.Random(seed)
     async with Cluster(3, seed=seed) as cluster:
         clients = [cluster.connect(name) for name in cluster.names]
-        keys = {name: Key() for name in KEYS}
+        keys = {name: KeyModel() for name in KEYS}
 
-        async def change(name: bytes, key: Key, times_ms: Sequence[int], client: NodeClient) -> None:
+        async def change(name: bytes, key: KeyModel, ttls_ms: Sequence[int], client: NodeClient) -> None:
             if rng.random() < 0.3:
                 await check(cluster, client, name, key)
                 return
@@ -102,7 +102,7 @@ async def story(seed: int) -> None:
             if rng.random() < 0.15 and context.text:
                 words, value = [b"SADIK.DEL", name, context.text], Value(None, 0)
             else:
-                ttl_ms = rng.choice(times_ms)
+                ttl_ms = rng.choice(ttls_ms)
                 value = Value(b"value-%d" % key.writes, now_ms + ttl_ms if ttl_ms else NEVER)
                 words = [b"SADIK.PUT", name, context.text, value.payload or b""]
                 words += [b"TTL_MS", b"%d" % ttl_ms] if ttl_ms else []
@@ -112,29 +112,28 @@ async def story(seed: int) -> None:
             if not reply.startswith(b"$-1"):
                 key.contexts.append(Context(reply.split(b"\r\n")[1], seen))
 
-        async def some(
-            count: int, times_ms: Sequence[int] = TIMES_MS, usual: NodeClient | None = None
+        async def run_operations(
+            count: int, ttls_ms: Sequence[int] = TTLS_MS, usual: NodeClient | None = None
         ) -> None:
             for _ in range(count):
                 name = rng.choice(KEYS)
                 client = usual if usual is not None and rng.random() < 0.5 else rng.choice(clients)
-                await change(name, keys[name], times_ms, client)
+                await change(name, keys[name], ttls_ms, client)
                 await cluster.pass_s(rng.choice((0.002, 0.002, 0.002, 0.07)))
 
-        await some(10)
+        await run_operations(10)
         behind = None
-        # Values that will be there for long are replaced by others, through a node that has not heard of
-        # them.
-        for away, times_ms in zip(rng.sample(range(3), 2), (LONG_MS, SHORT_MS), strict=True):
-            hear = cluster.deafen(cluster.names[away])
-            await some(40, rng.choice((TIMES_MS, times_ms, times_ms)), behind)
+        # Long-lived values are replaced through a node that has missed them.
+        for away, ttls_ms in zip(rng.sample(range(3), 2), (LONG_MS, SHORT_MS), strict=True):
+            undeafen = cluster.deafen(cluster.names[away])
+            await run_operations(40, rng.choice((TTLS_MS, ttls_ms, ttls_ms)), behind)
             await cluster.pass_s(rng.choice((0.4, 2.5, 6.0)))
             for number, name in enumerate(cluster.names):
                 if number != away:
                     cluster.node(name).collect()
-            hear()
+            undeafen()
             behind = clients[away]
-        await some(rng.choice((0, 20)))
+        await run_operations(rng.choice((0, 20)))
         await cluster.settle()
         for name, key in keys.items():
             await check(cluster, rng.choice(clients), name, key)
@@ -143,11 +142,11 @@ async def story(seed: int) -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_each_value_is_there_until_its_time_or_a_write_that_has_seen_it(seed: int) -> None:
-    run(story(seed))
+    run(scenario(seed))
 
 
 @pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(10, 30))
-def test_the_same_with_more_seeds(seed: int) -> None:
-    run(story(seed))
+def test_values_match_the_model_with_more_seeds(seed: int) -> None:
+    run(scenario(seed))

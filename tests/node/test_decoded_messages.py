@@ -1,4 +1,4 @@
-"""Errors of forwarded operations on their way back to the node that forwarded them."""
+"""Decoding of messages between nodes, above all the errors of forwarded operations."""
 
 from __future__ import annotations
 
@@ -38,24 +38,24 @@ ERRORS = [
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
-def test_errors_survive_the_way_between_nodes(error: SadikError) -> None:
-    """With all that a client is told."""
-    told = decode_failures(encode_failures({1: error}, 0, 2), NODE)[1]
-    assert type(told) is type(error)
-    assert (str(told), vars(told)) == (str(error), vars(error))
+def test_errors_round_trip_between_nodes(error: SadikError) -> None:
+    """With all the fields that a client gets."""
+    received = decode_failures(encode_failures({1: error}, 0, 2), NODE)[1]
+    assert type(received) is type(error)
+    assert (str(received), vars(received)) == (str(error), vars(error))
 
 
-def test_each_node_is_told_of_its_own_operations() -> None:
-    """Many nodes' operations are one batch; each counts from its own first one."""
-    found: dict[int, SadikError] = {index: Unavailable(f"{index}") for index in (1, 2, 5)}
-    told = decode_failures(encode_failures(found, 2, 6), NODE)
-    assert {place: str(error) for place, error in told.items()} == {0: "2", 3: "5"}
-    assert encode_failures(found, 3, 5) == b""
+def test_each_node_gets_the_errors_of_its_own_operations() -> None:
+    """The operations of many nodes form one batch. Each node's indices start at its own first operation."""
+    failures: dict[int, SadikError] = {index: Unavailable(f"{index}") for index in (1, 2, 5)}
+    received = decode_failures(encode_failures(failures, 2, 6), NODE)
+    assert {index: str(error) for index, error in received.items()} == {0: "2", 3: "5"}
+    assert encode_failures(failures, 3, 5) == b""
 
 
 @given(data=st.binary(max_size=80))
-def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
-    """Whatever a node sends instead of failures, or of a message."""
+def test_garbage_raises_only_protocol_errors(data: bytes) -> None:
+    """For any bytes that a node sends instead of failures or a message."""
     for read in (lambda: decode_failures(data, NODE), lambda: decoded(data, ScanReply)):
         try:
             read()
@@ -76,7 +76,7 @@ def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
     ],
     ids=lambda value: value.__name__ if isinstance(value, type) else "",
 )
-def test_fields_that_no_node_would_send_are_refused_where_they_come_in(kind: type, fields: list[Any]) -> None:
+def test_invalid_fields_are_refused_on_decoding(kind: type, fields: list[Any]) -> None:
     """Later they would fail in a turn that other nodes and clients share."""
     with pytest.raises(ProtocolError, match=f"cannot decode {kind.__name__}"):
         decoded(msgspec.msgpack.encode(fields), kind)

@@ -30,7 +30,7 @@ from sadik.node.joining import join_cluster
 from sadik.node.policies import Policies, ReadRepair
 
 PAGE = Path(__file__).parents[2] / "docs" / "study" / "embedding.md"
-PATIENT = {"partitions": 8, "peer_timeout_ms": 60_000, "request_timeout_ms": 60_000}
+LONG_TIMEOUTS = {"partitions": 8, "peer_timeout_ms": 60_000, "request_timeout_ms": 60_000}
 CHECKED_RUN = """
 import asyncio, gc, logging, os, signal, sys, threading
 import prometheus_client
@@ -77,7 +77,7 @@ def on_real_loop(test):
     return wraps(test)(lambda **arguments: asyncio.run(test(**arguments)))
 
 
-async def refused(opening, error, text):
+async def assert_open_fails(opening, error, text):
     threads = set(threading.enumerate())
     with pytest.raises(error, match=text):
         async with opening:
@@ -131,7 +131,7 @@ async def test_parts_are_passed_as_objects(tmp_path):
     def last_nodes(task):
         return [list(range(len(task.nodes)))[::-1]] * task.partitions
 
-    own = {"peer": "own://127.0.0.1:0", "transport": Recording, "hash": recording_hash, **PATIENT}
+    own = {"peer": "own://127.0.0.1:0", "transport": Recording, "hash": recording_hash, **LONG_TIMEOUTS}
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         a = await enter(
@@ -159,12 +159,12 @@ async def test_parts_are_passed_as_objects(tmp_path):
 @pytest.mark.deep
 @on_real_loop
 async def test_directory_reopens_only_with_the_same_parts(tmp_path):
-    own = {"data": tmp_path, "engine": SqliteEngine, "hash": blake2b, **PATIENT}
+    own = {"data": tmp_path, "engine": SqliteEngine, "hash": blake2b, **LONG_TIMEOUTS}
     async with open_node("a", **own) as node:
         await node.put(b"key", b"v")
-    await refused(open_node("a", **own | {"engine": None}), WrongFormat, "sqliteengine")
-    await refused(open_node("a", **own | {"hash": None}), WrongFormat, "hash 'custom'")
-    await refused(
+    await assert_open_fails(open_node("a", **own | {"engine": None}), WrongFormat, "sqliteengine")
+    await assert_open_fails(open_node("a", **own | {"hash": None}), WrongFormat, "hash 'custom'")
+    await assert_open_fails(
         open_node("a", **own | {"hash": lambda data: blake2b(data)[::-1]}),
         WrongFormat,
         "does not match the cluster",
@@ -183,12 +183,12 @@ async def test_directory_reopens_only_with_the_same_parts(tmp_path):
 async def test_other_features_are_refused_before_anything_is_written(tmp_path, founder, other, text):
     text += ".*: access, .*strong-consistency"
     async with founder("a", data=tmp_path / "a") as node:
-        await refused(other("b", data=tmp_path / "b", seeds=[node.address]), WrongFormat, text)
+        await assert_open_fails(other("b", data=tmp_path / "b", seeds=[node.address]), WrongFormat, text)
         assert node.members.present() == {"a"}
         assert node.identity.hash == "blake3-128+slots" + ("+features=" if founder is open_node else "")
     assert not files_in(tmp_path / "b")
     before = files_in(tmp_path)
-    await refused(other("a", data=tmp_path / "a"), WrongFormat, text)
+    await assert_open_fails(other("a", data=tmp_path / "a"), WrongFormat, text)
     assert files_in(tmp_path) == before
 
 
@@ -214,7 +214,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
 )
 @on_real_loop
 async def test_invalid_arguments_write_nothing(tmp_path, arguments, text):
-    await refused(open_node("a", **{"data": tmp_path, **arguments}), InvalidRequest, text)
+    await assert_open_fails(open_node("a", **{"data": tmp_path, **arguments}), InvalidRequest, text)
     assert not any(files_in(tmp_path).values())
 
 
@@ -223,10 +223,10 @@ async def test_invalid_arguments_write_nothing(tmp_path, arguments, text):
 async def test_failed_start_releases_the_directory(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        await refused(
+        await assert_open_fails(
             open_node("a", data=tmp_path, seeds=[address], join_timeout_ms=50), Unavailable, address
         )
-        await refused(open_node("a", data=tmp_path, peer=address), OSError, "in use")
+        await assert_open_fails(open_node("a", data=tmp_path, peer=address), OSError, "in use")
     assert asyncio.all_tasks() == {asyncio.current_task()}
     async with open_node("a", data=tmp_path) as node:
         assert await node.put(b"key", b"v")
@@ -235,7 +235,7 @@ async def test_failed_start_releases_the_directory(tmp_path):
 @pytest.mark.deep
 @on_real_loop
 async def test_failed_layout_change_names_its_cause():
-    async with open_node("a", placement=lambda task: 1 / 0, await_layout=True, **PATIENT) as node:
+    async with open_node("a", placement=lambda task: 1 / 0, await_layout=True, **LONG_TIMEOUTS) as node:
         for request in (node.get(b"key", timeout_ms=10), node.put(b"key", b"v", timeout_ms=10)):
             with pytest.raises(Unavailable):
                 await request
@@ -249,7 +249,7 @@ async def test_failed_layout_change_names_its_cause():
 @on_real_loop
 async def test_memory_limit_applies_to_the_process(monkeypatch):
     monkeypatch.setattr("sadik.env.platforms.private_bytes", lambda: 2 << 30)
-    async with open_node("a", memory_max=1 << 30, **PATIENT) as node:
+    async with open_node("a", memory_max=1 << 30, **LONG_TIMEOUTS) as node:
         assert await until(lambda: node.store.memory.is_full, 60_000)
         with pytest.raises(StorageFull):
             await node.put(b"key", b"v")
@@ -258,15 +258,20 @@ async def test_memory_limit_applies_to_the_process(monkeypatch):
 @on_real_loop
 async def test_arguments_may_have_their_natural_forms():
     registry, policy = Registry(), ReadRepair()
-    options = {"hint_age_ms": "1h", "value_bytes_max": "2MiB", "secret": "a secret of the nodes", **PATIENT}
+    options = {
+        "hint_age_ms": "1h",
+        "value_bytes_max": "2MiB",
+        "secret": "a secret of the nodes",
+        **LONG_TIMEOUTS,
+    }
     async with open_node("a", registry=registry, policies=policy, **options) as a:
         assert (a.config.peers.hint_age_ms, a.config.limits.value_bytes_max) == (3_600_000, 2 << 20)
         assert a.policies.read_repair is policy
         assert b"sadik_" in expose(registry)[0]
-        await refused(open_node("b", registry=registry), InvalidRequest, "pass a new Registry")
+        await assert_open_fails(open_node("b", registry=registry), InvalidRequest, "pass a new Registry")
         async with open_node("b", seeds=[a], **options) as b:
             await form_cluster([a, b])
-            assert [(one.name, one.address, one.in_layout) for one in a.list_members()] == [
+            assert [(member.name, member.address, member.in_layout) for member in a.list_members()] == [
                 ("a", a.address, True),
                 ("b", b.address, True),
             ]

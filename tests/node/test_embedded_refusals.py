@@ -23,7 +23,7 @@ def test_refused_values_are_freed():
         await nodes[0].put(b"k", b"v", w=3)
 
         async def check(error, key, copies=1, *arguments, **options):
-            """Put at each node. One of four is no replica, and forwards the value."""
+            """Put at each node. One of the four is not a replica, and forwards the value."""
 
             async def put():
                 for node in nodes:

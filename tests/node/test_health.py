@@ -1,4 +1,4 @@
-"""When a node leaves it to others to coordinate, and which refusals may be tried elsewhere."""
+"""When a node stops coordinating, and which refused requests may be retried at another node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ME, OTHER = NodeId("n1"), NodeId("n2")
 
 
 def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
-    clock, engine, told = HandClock(EPOCH_MS), MemoryEngine(), []
+    clock, engine, changes = HandClock(EPOCH_MS), MemoryEngine(), []
     store = Store(
         engine,
         BucketRegistry(engine),
@@ -42,18 +42,18 @@ def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
         clock_offset_max_ms=500,
     )
     health = NodeHealth(ME, store, 500, MemberHealth(clock))
-    health.on_change.subscribe(lambda: told.append(health.write_error is not None))
-    return health, clock, store, told
+    health.on_change.subscribe(lambda: changes.append(health.write_error is not None))
+    return health, clock, store, changes
 
 
 def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> None:
-    health, clock, store, told = health_of()
+    health, clock, store, changes = health_of()
     health.check()
-    assert (health.reason, health.write_error, told) == ("", None, [])
+    assert (health.reason, health.write_error, changes) == ("", None, [])
     store.write_error = full = StorageFull("no room")
     health.check()
-    assert (health.reason, health.write_error, told) == ("no room", full, [True])
-    # Writes of others still reach it as a replica; each refusal is news.
+    assert (health.reason, health.write_error, changes) == ("no room", full, [True])
+    # It still gets other coordinators' writes as a replica, and each refusal renews the error.
     for _ in range(5):
         clock.now_ms += 900
         store.write_error = StorageFull("no room")
@@ -61,10 +61,10 @@ def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> Non
         assert health.reason == "no room"
     clock.now_ms += 1100
     health.check()
-    assert (health.reason, health.write_error, told) == ("", None, [True, False])
+    assert (health.reason, health.write_error, changes) == ("", None, [True, False])
 
 
-def test_a_node_whose_clock_is_off_names_itself() -> None:
+def test_node_with_a_skewed_clock_reports_itself() -> None:
     health, clock, _, _ = health_of()
     health.member_health.note(OTHER, clock.wall_ms(), clock.monotonic_ns())
     health.member_health.note(NodeId("n3"), clock.wall_ms(), clock.monotonic_ns())
@@ -98,6 +98,6 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
         (Misrouted("layout"), False),
     ],
 )
-def test_only_what_surely_was_not_done_may_be_tried_elsewhere(error: SadikError, expected: bool) -> None:
-    """And only where another replica may do better."""
+def test_only_requests_that_had_no_effect_may_be_retried_elsewhere(error: SadikError, expected: bool) -> None:
+    """And only if another replica could succeed."""
     assert may_retry_elsewhere(error) == expected

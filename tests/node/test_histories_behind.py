@@ -1,8 +1,8 @@
-"""Keys with a past, asked at a node that has missed the last part of it.
+"""Commands at a node that has missed the most recent writes of their keys.
 
-Random histories make counters, collections and values of two keys each, end them, begin them anew, change
-their types and let them expire. One node acknowledges the last part of each history and stores nothing of
-it. Commands that it then gets are answered as by a node that knows all, and leave the same data.
+Random histories create counters, collections and strings under two keys each, delete and recreate them,
+change their types and let them expire. One node acknowledges the last part of each history without storing
+it. Its replies to later commands, and the resulting data, must equal those of an up-to-date node.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.histories import ELEMENTS, KEYS, Words, answers_of, random_write
 
 HISTORIES = 8
-"""In one cluster: it takes longer to start than they do."""
+"""Per cluster, because starting a cluster takes longer than running them."""
 
 
-def a_question(rng: random.Random, kind: str | None = None) -> Words:
+def random_read(rng: random.Random, kind: str | None = None) -> Words:
     key, member = rng.choice(KEYS), rng.choice(ELEMENTS)
     kinds = {
         "set": [[b"SCARD", key], [b"SISMEMBER", key, member], [b"SMISMEMBER", key, *ELEMENTS]],
@@ -32,13 +32,13 @@ def a_question(rng: random.Random, kind: str | None = None) -> Words:
     chosen = (
         kinds[kind]
         if kind is not None and rng.random() < 0.9
-        else [one for some in kinds.values() for one in some]
+        else [words for reads in kinds.values() for words in reads]
     )
     return rng.choice([*chosen, [b"TYPE", key], [b"EXISTS", key]])
 
 
-def named(words: Words, number: int) -> Words:
-    """A command on the keys of one of several histories."""
+def for_history(words: Words, number: int) -> Words:
+    """Rewrite a command to use the keys of one of several histories."""
     return [word + b"%d" % number if word in KEYS else word for word in words]
 
 
@@ -46,9 +46,9 @@ class History(NamedTuple):
     """The commands of one history.
 
     Attributes:
-        first: Those that all nodes know of.
+        first: Those that all nodes have.
         missed: Those that one node has missed.
-        last: Those that clients send to this node then.
+        last: Those that clients then send to this node.
     """
 
     first: list[Words]
@@ -56,23 +56,28 @@ class History(NamedTuple):
     last: list[Words]
 
 
-def a_history(rng: random.Random, number: int) -> History:
-    # The new form of a deleted collection has mostly the type of the old one.
+def random_history(rng: random.Random, number: int) -> History:
+    # A deleted collection is usually recreated with the same type.
     kind = rng.choice((None, "set", "hash", "hash", "sorted", "plain"))
 
-    def some(count: int, questions: float = 0.0) -> list[Words]:
-        found = [(a_question if rng.random() < questions else random_write)(rng, kind) for _ in range(count)]
-        return [named(words, number) for words in found]
+    def random_commands(count: int, read_share: float = 0.0) -> list[Words]:
+        found = [
+            (random_read if rng.random() < read_share else random_write)(rng, kind) for _ in range(count)
+        ]
+        return [for_history(words, number) for words in found]
 
-    return History(some(rng.randint(0, 8)), some(rng.randint(1, 8)), some(rng.randint(1, 8), 0.6))
+    return History(
+        random_commands(rng.randint(0, 8)),
+        random_commands(rng.randint(1, 8)),
+        random_commands(rng.randint(1, 8), 0.6),
+    )
 
 
-def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list[bytes]]]:
-    """Answers of n1 to the last commands of each history, and what n2 knows of its keys in the end. A node
-    that has missed nothing gets them one by one.
-    """
+def run_histories(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list[bytes]]]:
+    """Return n1's replies to the last commands of each history, and the final state of its keys as read at
+    n2. An up-to-date n1 gets the commands one by one."""
     rng = random.Random(seed)
-    histories = [a_history(rng, number) for number in range(HISTORIES)]
+    histories = [random_history(rng, number) for number in range(HISTORIES)]
     ways = [rng.choice(("alone", "pipeline", "transaction", "script")) for _ in histories]
 
     async def scenario() -> list[tuple[History, list[bytes], list[bytes]]]:
@@ -80,7 +85,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
             asked, others = cluster.connect("n1"), [cluster.connect("n2"), cluster.connect("n3")]
 
             async def play(parts: list[list[Words]]) -> None:
-                """The next command of each history in turn."""
+                """Run the histories' commands round-robin."""
                 for step in range(max(map(len, parts))):
                     for part in parts:
                         if step < len(part):
@@ -89,10 +94,10 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
 
             await play([history.first for history in histories])
             if is_behind:
-                hear = cluster.deafen("n1")
+                undeafen = cluster.deafen("n1")
             await play([history.missed for history in histories])
             if is_behind:
-                hear()
+                undeafen()
             answers = []
             for history, way in zip(histories, ways, strict=True):
                 found = await answers_of(asked, way if is_behind else "alone", history.last)
@@ -100,16 +105,16 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
                 counted = zip(history.last, found, strict=True)
                 answers.append([b"" if words[0] == b"DEL" else reply for words, reply in counted])
             await cluster.pass_s(0.3)
-            left = []
+            final_states = []
             for number in range(HISTORIES):
-                whole = [
+                reads = [
                     [name, key] for key in KEYS for name in (b"TYPE", b"GET", b"SCARD", b"HLEN", b"ZCARD")
                 ]
-                whole += [
+                reads += [
                     [name, key, *ELEMENTS] for key in KEYS for name in (b"HMGET", b"SMISMEMBER", b"ZMSCORE")
                 ]
-                left.append([await others[0].call(*named(words, number)) for words in whole])
-            return list(zip(histories, answers, left, strict=True))
+                final_states.append([await others[0].call(*for_history(words, number)) for words in reads])
+            return list(zip(histories, answers, final_states, strict=True))
 
     return run(scenario())
 
@@ -117,8 +122,10 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it(seed: int) -> None:
-    for behind, knowing in zip(told(seed, is_behind=True), told(seed, is_behind=False), strict=True):
-        assert behind == knowing
+    for behind, up_to_date in zip(
+        run_histories(seed, is_behind=True), run_histories(seed, is_behind=False), strict=True
+    ):
+        assert behind == up_to_date
 
 
 @pytest.mark.parametrize(
@@ -139,11 +146,11 @@ def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_m
             client, other = cluster.connect("n1"), cluster.connect("n2")
             await other.call(*old.encode().split())
             await cluster.pass_s(0.002)
-            hear = cluster.deafen("n1")
+            undeafen = cluster.deafen("n1")
             await other.call(b"DEL", b"k")
             await other.call(*new.encode().split())
             await cluster.pass_s(0.002)
-            hear()
+            undeafen()
             assert await client.call(*question.encode().split()) == answer
 
     run(scenario())
@@ -151,27 +158,24 @@ def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_m
 
 @pytest.mark.parametrize("missed", ["SADD k old", "SET k 1", "INCR k", "HSET k old 1"])
 @pytest.mark.parametrize("write", ["SADD k new", "HSET k new 1", "SET k 2", "INCR k"])
-def test_a_write_behind_a_del_in_one_pipeline_stays(missed: str, write: str) -> None:
-    """A pipeline makes a key anew, through a node that has not heard of the old one: DEL finds the old one as
-    others answer, when the write behind it is done.
-    """
+def test_write_after_a_del_in_one_pipeline_survives(missed: str, write: str) -> None:
+    """A pipeline recreates a key through a node that has missed the old value. DEL learns of that value from
+    the other replicas only after the following write is applied."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client, other = cluster.connect("n1"), cluster.connect("n2")
-            hear = cluster.deafen("n1")
+            undeafen = cluster.deafen("n1")
             await other.call(*missed.encode().split())
             await cluster.pass_s(0.002)
-            hear()
+            undeafen()
             new = write.encode().split()
             client.send(command(b"DEL", b"k") + command(*new))
             assert await client.wait(2) == [b":1\r\n", b"+OK\r\n" if new[0] == b"SET" else b":1\r\n"]
             await cluster.pass_s(0.3)
-            question = {b"SADD": b"SMEMBERS k", b"HSET": b"HKEYS k", b"SET": b"GET k", b"INCR": b"GET k"}[
-                new[0]
-            ]
-            held = {b"SET": b"$1\r\n2\r\n", b"INCR": b"$1\r\n1\r\n"}.get(new[0], b"*1\r\n$3\r\nnew\r\n")
-            assert await other.call(*question.split()) == held
+            read = {b"SADD": b"SMEMBERS k", b"HSET": b"HKEYS k", b"SET": b"GET k", b"INCR": b"GET k"}[new[0]]
+            expected = {b"SET": b"$1\r\n2\r\n", b"INCR": b"$1\r\n1\r\n"}.get(new[0], b"*1\r\n$3\r\nnew\r\n")
+            assert await other.call(*read.split()) == expected
 
     run(scenario())
 
@@ -197,7 +201,7 @@ def test_a_pipeline_on_one_record_keeps_its_order_at_a_node_that_is_behind(
     known: str, missed: str, pipeline: str, lww: bool
 ) -> None:
     asked = [words.encode().split() for words in pipeline.split(";")]
-    questions = [b"GET k", b"HGET k f", b"SISMEMBER k m", b"ZSCORE k m"]
+    final_reads = [b"GET k", b"HGET k f", b"SISMEMBER k m", b"ZSCORE k m"]
 
     async def scenario(*, is_behind: bool) -> list[bytes]:
         async with Cluster(3) as cluster:
@@ -217,6 +221,6 @@ def test_a_pipeline_on_one_record_keeps_its_order_at_a_node_that_is_behind(
                 roll_back()
             replies = await answers_of(client, "pipeline" if is_behind else "alone", [*map(on_key, asked)])
             await cluster.pass_s(0.3)
-            return replies + [await other.call(*on_key(words.split())) for words in questions]
+            return replies + [await other.call(*on_key(words.split())) for words in final_reads]
 
     assert run(scenario(is_behind=True)) == run(scenario(is_behind=False))

@@ -1,8 +1,8 @@
-"""A data directory whose files say something else than they should, behind right checksums or wrong ones.
+"""Fuzzing of a data directory's files, with valid or invalid checksums.
 
-The node refuses it and says why, or opens it: then each key gives what it held or an error, and the node
-works, today and after the next start. What only checksums could have told is read like the rest, and breaks
-nothing.
+The node either refuses the directory with a reason, or opens it. Then each key returns its old value or an
+error, and the node works, also after the next restart. Damage that only a checksum could have revealed is
+read like other data, and breaks nothing.
 """
 
 from __future__ import annotations
@@ -33,9 +33,8 @@ _U32 = struct.Struct("<I")
 
 @cache
 def directory() -> tuple[SimFiles, dict[bytes, bytes]]:
-    """What one of three nodes leaves that has all kinds of data, hints, a bucket and members; and the version
-    sets of ``KEYS`` in it.
-    """
+    """The directory of one of three nodes, with all data types, hints, a bucket and members. Also returns the
+    version sets of ``KEYS`` in it."""
 
     async def scenario() -> tuple[SimFiles, dict[bytes, bytes]]:
         async with Cluster(3, engine="log") as cluster:
@@ -57,68 +56,68 @@ def directory() -> tuple[SimFiles, dict[bytes, bytes]]:
     return run(scenario())
 
 
-def rechecked(path: str, data: bytes) -> bytes:
-    """A file's bytes with the checksums that they should have, as far as what they say can be followed."""
-    made = bytearray(data)
+def with_valid_checksums(path: str, data: bytes) -> bytes:
+    """A file's bytes with recomputed checksums, as far as its structure can be parsed."""
+    buffer = bytearray(data)
 
     def seal(start: int, stop: int) -> None:
-        if stop + _U32.size <= len(made):
-            _U32.pack_into(made, stop, segment.crc32c(bytes(made[start:stop])))
+        if stop + _U32.size <= len(buffer):
+            _U32.pack_into(buffer, stop, segment.crc32c(bytes(buffer[start:stop])))
 
     if path.endswith(MANIFEST_FILE):
-        half = len(made) // 2
+        half = len(buffer) // 2
         for start in (0, half):
-            length = int.from_bytes(made[start + 16 : start + 24], "little")
+            length = int.from_bytes(buffer[start + 16 : start + 24], "little")
             if length < half:
                 seal(start, start + length)
     elif path.endswith(".keydir"):
-        made[88:92] = _U32.pack(segment.crc32c(bytes(made[96:])))
+        buffer[88:92] = _U32.pack(segment.crc32c(bytes(buffer[96:])))
         seal(0, 92)
     elif path.endswith(".segment"):
         for start in (0, HEADER_BYTES):
             seal(start, start + HEADER_BYTES - _U32.size)
-        _reseal_records(made)
-    return bytes(made)
+        _reseal_records(buffer)
+    return bytes(buffer)
 
 
-def _reseal_records(made: bytearray) -> None:
-    salt, at = bytes(made[16:32]), DATA_START
-    while at + RECORD <= len(made):
-        head = bytes(made[at : at + RECORD])
+def _reseal_records(buffer: bytearray) -> None:
+    salt, at = bytes(buffer[16:32]), DATA_START
+    while at + RECORD <= len(buffer):
+        head = bytes(buffer[at : at + RECORD])
         length = int.from_bytes(head[12:16], "little") + int.from_bytes(head[44:47], "little")
-        body = bytes(made[at + RECORD : at + RECORD + length])
+        body = bytes(buffer[at + RECORD : at + RECORD + length])
         head = salt[12:] + head[4:8] + _U32.pack(segment.crc32c(body)) + head[12:]
         head = head[:4] + _U32.pack(segment.crc32c(salt + at.to_bytes(8, "little") + head[8:])) + head[8:]
-        made[at : at + RECORD] = head
+        buffer[at : at + RECORD] = head
         at += RECORD + length
 
 
-def test_checksums_that_are_right_stay_as_they_are() -> None:
-    """Else nothing behind them would be reached."""
+def test_recomputing_valid_checksums_changes_nothing() -> None:
+    """Otherwise the fuzzer would reach no code after the checksum verification."""
     files, _ = directory()
     for path in files.paths():
-        assert rechecked(path, files.content(path)) == files.content(path), path
+        assert with_valid_checksums(path, files.content(path)) == files.content(path), path
 
 
-def spoil_file(rng: random.Random, files: SimFiles) -> bool:
-    """Change a file; returns whether its checksums still tell."""
+def corrupt_file(rng: random.Random, files: SimFiles) -> bool:
+    """Mutate a file. Return whether its checksums were left to detect that."""
     paths = [path for path in files.paths() if files.content(path)]
     path = rng.choice(paths)
     data = files.content(path)
     changed = hostile.changed(rng, data, [files.content(path) for path in paths])
-    tells = rng.random() < 0.3 and path.endswith(".segment")
-    if not tells:
-        changed = rechecked(path, changed)
+    is_detectable = rng.random() < 0.3 and path.endswith(".segment")
+    if not is_detectable:
+        changed = with_valid_checksums(path, changed)
     file = files.open(path, write=True)
     file.truncate(0)
     file.write_at(changed, 0)
     file.sync()
     file.close()
-    return tells
+    return is_detectable
 
 
-def spoil_records(rng: random.Random, files: SimFiles) -> None:
-    """Have the log's engine write other bytes for some records and values of the node."""
+def corrupt_records(rng: random.Random, files: SimFiles) -> None:
+    """Write mutated records and system values through the log engine."""
     log = rng.choice(("/data/log", "/data/hints"))
     engine: Engine = LogEngine.open(log, files=files, partitions=16, segment_bytes_max=1 << 20)
     entries = engine.scan(b"", b"\xff" * 16, 1000)
@@ -136,24 +135,24 @@ def spoil_records(rng: random.Random, files: SimFiles) -> None:
     engine.close()
 
 
-async def live_with_it(rng: random.Random, original: SimFiles, held: dict[bytes, bytes]) -> None:
-    """Two lives of the node."""
-    files, tells = original.fork(), False
+async def corrupt_and_run(rng: random.Random, original: SimFiles, held: dict[bytes, bytes]) -> None:
+    """Corrupt a copy of the directory, and run the node on it twice."""
+    files, is_detectable = original.fork(), False
     if rng.random() < 0.5:
-        tells = spoil_file(rng, files)
+        is_detectable = corrupt_file(rng, files)
     else:
-        spoil_records(rng, files)
-    one = Cluster(3, engine="log")
-    for life in range(2):
+        corrupt_records(rng, files)
+    cluster = Cluster(3, engine="log")
+    for run_number in range(2):
         try:
-            await one.open("n1", files=files)
+            await cluster.open("n1", files=files)
         except (SadikError, OSError):
-            assert not life, "what was opened once is refused"
+            assert not run_number, "what was opened once is refused"
             break
-        if tells:
+        if is_detectable:
             for key in KEYS:
-                assert one.holds("n1", key) in (b"?", held[key]), key
-        client = one.connect("n1")
+                assert cluster.holds("n1", key) in (b"?", held[key]), key
+        client = cluster.connect("n1")
         for key in KEYS:
             client.send(
                 b"".join(
@@ -170,20 +169,18 @@ async def live_with_it(rng: random.Random, original: SimFiles, held: dict[bytes,
             )
         client.send(command(b"SCAN", b"0") + command(b"DBSIZE") + command(b"INFO"))
         await client.wait(6 * len(KEYS) + 3)
-        await one.pass_s(0.5)
-        await one.lives["n1"].server.stop(0)
-        await one.stop("n1")
-    await one.close()
+        await cluster.pass_s(0.5)
+        await cluster.lives["n1"].server.stop(0)
+        await cluster.stop("n1")
+    await cluster.close()
 
 
 def case(rng: random.Random) -> None:
     with no_logged_errors():
-        run(live_with_it(rng, *directory()))
+        run(corrupt_and_run(rng, *directory()))
 
 
 @hostile.lengths
-def test_nonsense_in_a_directory_is_refused_or_served(
-    seconds: int, capsys: pytest.CaptureFixture[str]
-) -> None:
-    # Each segment has a map with room to grow.
+def test_corrupt_directory_is_refused_or_served(seconds: int, capsys: pytest.CaptureFixture[str]) -> None:
+    # Each segment's memory map reserves address space for growth.
     hostile.run_cases(case, seconds, capsys, few=40, address_bytes_max=1 << 40)

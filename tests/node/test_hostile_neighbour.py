@@ -1,7 +1,7 @@
-"""A node of the cluster whose messages say something else than they should, behind right checksums.
+"""Fuzzing of one member's messages, with valid checksums.
 
-It was let in, so it may change what it likes. But the others answer its questions, and read its answers,
-without an error that they did not foresee, in bounded memory and time.
+The member was admitted, so it may change any data. But the other nodes must handle its requests and replies
+without an unexpected error, in bounded memory and time.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from tests.node.cluster import BUCKET, Cluster, NodeClient, run
 
 SENDER = "n3"
 CHANGED = 0.3
-"""Part of its messages that are changed on their way."""
+"""The fraction of its messages that are mutated in transit."""
 COPIES = 3
-"""Further changed ones of each of its questions."""
+"""The number of additional mutated copies of each of its requests."""
 KEPT = 200
-TALKS = 40
+ACTIONS = 40
 KINDS = {kind for kind in Kind if kind > frames.CONTROL_KINDS_MAX}
 UNUSED = (
     *(Kind.WRITE, Kind.STEP, Kind.HISTORY, Kind.STOPPING, Kind.PROCESS, Kind.CLOCK, Kind.PROOF),
@@ -51,16 +51,16 @@ UNUSED = (
 UNUSED_SHARE = 0.02
 
 
-class Damage:
-    """What becomes of the messages that one node sends. ``sent`` counts changed ones by their kind."""
+class MessageMutator:
+    """Mutates the messages that one node sends. ``sent`` counts the mutated ones by kind."""
 
     def __init__(self, rng: random.Random) -> None:
         self.sent: Counter[int] = Counter()
         self._rng = rng
         self._payloads: list[bytes] = []
 
-    def on_its_way(self, data: bytes) -> bytes:
-        """Frames of a turn; a link's own arrive as they are."""
+    def mutate_frames(self, data: bytes) -> bytes:
+        """Mutate the frames of one turn. A link's control frames pass unchanged."""
         found = frames.Reader(64 << 20).feed(data)
         if found[0].kind <= frames.CONTROL_KINDS_MAX:
             return data
@@ -83,8 +83,8 @@ class Damage:
         return kind, hostile.changed(self._rng, payload, self._payloads)
 
 
-class Talk:
-    """Has nodes say one another all that there is to say."""
+class Workload:
+    """Makes the nodes send each other every kind of message."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
@@ -112,8 +112,8 @@ class Talk:
             self._monitored[-1].send(command(b"SADIK.USE", b"monitored"), command(b"MONITOR"))
         cluster.connect("n1").send(command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Ex"))
 
-    async def something(self) -> None:
-        """One request of a client or an operator; it may fail, as the cluster is not well."""
+    async def random_request(self) -> None:
+        """One request of a client or an operator. It may fail, because the cluster is unhealthy."""
         rng = self._rng
         name = rng.choice((SENDER, SENDER, "n1", "n2"))
         node, key = self._cluster.node(name), b"key-%d" % rng.randrange(30)
@@ -158,7 +158,7 @@ class Talk:
                 )
                 await self._cluster.set(name, key, bytes(3000), bucket=b"cache")
             case 10:
-                # Others keep what is written for it.
+                # Other nodes store hints for n4 meanwhile.
                 self._cluster.cut("n4")
                 await self._cluster.pass_s(0.6)
                 self._cluster.network.heal()
@@ -206,43 +206,45 @@ class Talk:
             yield command(*words)
 
 
-async def live_with_it(rng: random.Random) -> Counter[int]:
-    """The life of a cluster with such a node; returns which of its messages were changed."""
+async def run_fuzzed_cluster(rng: random.Random) -> Counter[int]:
+    """Run a cluster with such a member, and return the counts of its mutated messages by kind."""
     zones = ("a", "a", "a", "b", "b")
     seed = rng.randrange(1 << 30)
     async with Cluster(5, zones=zones, spares=1, exchange_interval_ms=1000, seed=seed) as cluster:
-        talk = Talk(cluster, rng)
-        # What it holds for others, and their subscribers, it hears of them when they are back.
+        workload = Workload(cluster, rng)
+        # The sender's hints for n2, and n2's subscriptions, are exchanged when n2 is back.
         await cluster.isolate("n2")
         for number in range(30):
             await cluster.set(SENDER, b"key-%d" % number, b"v")
         await cluster.heal()
-        damage, write = Damage(rng), PeerConnection.write
+        mutator, write = MessageMutator(rng), PeerConnection.write
 
         def changing(wire: PeerConnection, data: bytes) -> None:
-            write(wire, damage.on_its_way(data) if wire._transport.local[0] == SENDER else data)
+            write(wire, mutator.mutate_frames(data) if wire._transport.local[0] == SENDER else data)
 
         with mock.patch.object(PeerConnection, "write", changing):
-            talks = []
-            for _ in range(TALKS):
-                talks.append(asyncio.ensure_future(talk.something()))
+            tasks = []
+            for _ in range(ACTIONS):
+                tasks.append(asyncio.ensure_future(workload.random_request()))
                 await cluster.pass_s(0.05)
-            await cluster.wait_until(lambda: all(talk.done() for talk in talks), "all have an answer", 60)
-        for ended in talks:
-            if not isinstance(ended.exception(), SadikError | None):
-                ended.result()
-        return damage.sent
+            await cluster.wait_until(lambda: all(task.done() for task in tasks), "all have an answer", 60)
+        for task in tasks:
+            if not isinstance(task.exception(), SadikError | None):
+                task.result()
+        return mutator.sent
 
 
 def case(rng: random.Random) -> Counter[int]:
     with no_logged_errors():
-        return run(live_with_it(rng))
+        return run(run_fuzzed_cluster(rng))
 
 
 @hostile.lengths
-def test_a_neighbour_that_talks_nonsense_harms_none(seconds: int, capsys: pytest.CaptureFixture[str]) -> None:
-    """Of every kind of message."""
+def test_mutated_messages_of_a_peer_cause_no_unexpected_error(
+    seconds: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """For every kind of message."""
     sent: Counter[int] = Counter()
     hostile.run_cases(lambda rng: sent.update(case(rng)), seconds, capsys, few=3)
-    # In a few seconds not everything is said, and some things seldom.
+    # A run of a few seconds does not send every kind, and some kinds are rare.
     assert seconds < 60 or len(KINDS - {kind & ~REPLY for kind in sent}) <= 2

@@ -1,4 +1,4 @@
-"""Figures of the coordinator: each operation counts once, as what became of it."""
+"""Coordinator metrics: each operation is counted once, by its outcome."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sadik.node.instruments import REPLICA_SECONDS, CoordinatorInstruments
 from tests.node.cluster import GET, SET, Cluster, run
 
 
-def test_batch_counts_by_operations() -> None:
+def test_batch_is_counted_per_operation() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             operations = [(GET, b"r%d" % number, b"") for number in range(3)] + [(SET, b"w", b"1")] * 4
@@ -37,12 +37,12 @@ def test_operations_without_a_quorum_count_as_missed() -> None:
     run(scenario())
 
 
-def test_replica_times_are_those_of_replicas() -> None:
-    """Forwards and hints take other ways. Their times would spoil the prediction of stale reads."""
+def test_replica_latencies_cover_only_reads_writes_and_disk_syncs() -> None:
+    """Forwards and hints take other paths. Their latencies would distort the prediction of stale reads."""
     instruments = CoordinatorInstruments(Registry(process=False))
     assert set(instruments.replica_seconds) == {quorum.READ, quorum.WRITE, quorum.DISK}
 
 
-def test_bounds_of_replica_times_are_close_to_each_other() -> None:
+def test_histogram_buckets_of_replica_latencies_are_narrow() -> None:
     steps = [after / before for before, after in pairwise(REPLICA_SECONDS)]
     assert 1 < min(steps) <= max(steps) < 1.6

@@ -70,7 +70,7 @@ def test_a_known_member_with_an_empty_directory_warns(join, monkeypatch, caplog,
     assert ("not mounted" in caplog.text) == warns
 
 
-def test_a_node_says_once_why_it_waits_for_a_caller_that_has_gone(monkeypatch, caplog):
+def test_node_logs_once_why_it_waits_for_a_caller_that_has_gone(monkeypatch, caplog):
     monkeypatch.setattr(joining, "ask_to_join", AsyncMock(side_effect=Unavailable("no link")))
     monkeypatch.setattr(joining, "_POLL_S", 0.001)
     callers = [Mock(node="n2", cluster_id="other")]

@@ -1,4 +1,4 @@
-"""The layout and who left, what a disk refuses, and what was written beyond a split."""
+"""Layout changes with departed members, a full disk, and writes on the other side of a network partition."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from sadik.members.state import MEMBERS_MAX, Member, MemberTable
 from tests.node.cluster import GET, SET, Cluster, run
 
 
-def test_who_left_is_no_replica() -> None:
-    """Staged, then gone, then committed; once there is data no layout without it can be made."""
+def test_member_that_has_left_is_not_a_replica() -> None:
+    """Its join is staged, it leaves, and then the plan is committed. With data, it could not be removed
+    again."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
@@ -29,7 +30,9 @@ def test_who_left_is_no_replica() -> None:
             await cluster.pass_s(1)
             await cluster.node("n5").administration.leave()
             await cluster.pass_s(1)
-            assert {it["node"]: it["state"] for it in operator.members()["members"]}["n5"] == "left"
+            assert {member["node"]: member["state"] for member in operator.members()["members"]}[
+                "n5"
+            ] == "left"
             plan = await operator.plan()
             if plan["refusal"] is None:
                 await operator.commit(plan["version"], force=False)
@@ -48,13 +51,12 @@ def test_who_left_is_no_replica() -> None:
     run(scenario())
 
 
-def add_crowd(table: MemberTable) -> None:
-    """As many members as there may be, beside three. Names as a scheduler of containers gives them; most have
-    left long ago.
-    """
+def add_departed_members(table: MemberTable) -> None:
+    """Fill the table to its limit, except for three entries. The members have names like those of a container
+    scheduler, and have left long ago."""
     for number in range(MEMBERS_MAX - 3):
         name = f"sadik-7f9c6d5b8-{number:05d}"
-        reached = f"{name}.sadik.production.svc.cluster.local"
+        hostname = f"{name}.sadik.production.svc.cluster.local"
         table.put(
             Member(
                 NodeId(name),
@@ -62,9 +64,9 @@ def add_crowd(table: MemberTable) -> None:
                 (1 << 32) + 3,
                 (1 << 63) + number,
                 state="left",
-                peer=f"{reached}:7381",
-                resp=f"{reached}:7379",
-                http=f"{reached}:7380",
+                peer=f"{hostname}:7381",
+                resp=f"{hostname}:7379",
+                http=f"{hostname}:7380",
                 host=name,
                 zone="europe-west3-a",
                 changed_ms=1_760_000_000_000,
@@ -72,11 +74,11 @@ def add_crowd(table: MemberTable) -> None:
         )
 
 
-def test_as_many_members_as_there_may_be_are_kept() -> None:
+def test_gossip_continues_with_the_maximum_number_of_members() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             members = cluster.node("n2").members
-            add_crowd(members._table)
+            add_departed_members(members._table)
             await cluster.pass_s(3)
             size = len(members._table.export())
             before = {name: cluster.node(name).members.statistics().rounds for name in cluster.lives}
@@ -87,17 +89,17 @@ def test_as_many_members_as_there_may_be_are_kept() -> None:
     run(scenario())
 
 
-def test_who_joins_starts_with_more_members_than_a_disk_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The cluster tells them before the first start."""
+def test_joining_node_starts_with_more_members_than_it_can_persist(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster sends it the member table before its first start."""
     table = MemberTable()
-    add_crowd(table)
+    add_departed_members(table)
     opened = FullNode.open.__func__  # type: ignore[attr-defined]
 
-    def told(cls: type[FullNode], config: NodeConfig, environment: Any, joined: Any) -> FullNode:
+    def open_with_members(cls: type[FullNode], config: NodeConfig, environment: Any, joined: Any) -> FullNode:
         node: FullNode = opened(cls, config, environment, (joined[0], {MEMBERS: table.export()}))
         return node
 
-    monkeypatch.setattr(FullNode, "open", classmethod(told))
+    monkeypatch.setattr(FullNode, "open", classmethod(open_with_members))
 
     async def scenario() -> None:
         async with Cluster(2, engine="log") as cluster:
@@ -106,8 +108,8 @@ def test_who_joins_starts_with_more_members_than_a_disk_keeps(monkeypatch: pytes
     run(scenario())
 
 
-def test_a_commit_that_is_not_kept_is_not_acknowledged() -> None:
-    """``Administration.commit``: done means done, a power cut must not bring back the layout before."""
+def test_commit_that_is_not_persisted_is_not_acknowledged() -> None:
+    """Once ``Administration.commit`` has returned, a power cut must not restore the previous layout."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -129,23 +131,24 @@ def test_a_commit_that_is_not_kept_is_not_acknowledged() -> None:
     run(scenario())
 
 
-HERE = ("n1", "n2", "n3")
-THERE = ("n4", "n5")
+MAJORITY = ("n1", "n2", "n3")
+MINORITY = ("n4", "n5")
 
 
-def test_a_commit_leaves_no_data_behind_in_buckets_that_are_not_known_here() -> None:
-    """The first writes of a cluster go to the smaller side of a split; the larger one changes the layout."""
+def test_commit_loses_no_data_of_buckets_that_the_committing_node_does_not_know() -> None:
+    """The cluster's first writes go to the minority of a network partition, while the majority changes the
+    layout."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log") as cluster:
-            for name in THERE:
-                cluster.cut(name, *HERE)
+            for name in MINORITY:
+                cluster.cut(name, *MAJORITY)
             await cluster.wait_until(
-                lambda: not any(cluster.sees(a, b) or cluster.sees(b, a) for a in HERE for b in THERE),
+                lambda: not any(cluster.sees(a, b) or cluster.sees(b, a) for a in MAJORITY for b in MINORITY),
                 "the split",
             )
             keys = [b"%d" % number for number in range(200)]
-            keys = [key for key in keys if set(THERE) <= set(cluster.preference(key)[:3])]
+            keys = [key for key in keys if set(MINORITY) <= set(cluster.preference(key)[:3])]
             replies = await cluster.answer(cluster.submit("n4", [(SET, key, b"v") for key in keys]))
             assert keys
             assert all(reply.ok for reply in replies)
@@ -154,12 +157,12 @@ def test_a_commit_leaves_no_data_behind_in_buckets_that_are_not_known_here() -> 
             plan = await operator.stage({"action": "leave", "node": "n5"})
             assert "down: n4, n5" in plan["violations"][-1]
             await operator.commit(plan["version"], force=False)
-            for name in THERE:
+            for name in MINORITY:
                 cluster.crash(name)
             await cluster.pass_s(5)
             assert not cluster.is_settled()
             cluster.network.heal()
-            for name in THERE:
+            for name in MINORITY:
                 await cluster.restart(name, agreed=False)
             await cluster.wait_until(cluster.is_settled)
             replies = await cluster.answer(cluster.submit("n1", [(GET, key, b"") for key in keys]))
@@ -168,15 +171,16 @@ def test_a_commit_leaves_no_data_behind_in_buckets_that_are_not_known_here() -> 
     run(scenario())
 
 
-def test_what_was_written_beyond_the_split_is_found_after_it() -> None:
-    """The same, but n4 and n5 live on: their hints bring it, or the plan must refuse."""
+def test_writes_of_the_minority_are_readable_after_the_network_heals() -> None:
+    """The same, but n4 and n5 keep running. Either their hints deliver the writes, or the plan must be
+    refused."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", exchange_interval_ms=500) as cluster:
-            for name in THERE:
-                cluster.cut(name, *HERE)
+            for name in MINORITY:
+                cluster.cut(name, *MAJORITY)
             await cluster.wait_until(
-                lambda: not any(cluster.sees(a, b) or cluster.sees(b, a) for a in HERE for b in THERE),
+                lambda: not any(cluster.sees(a, b) or cluster.sees(b, a) for a in MAJORITY for b in MINORITY),
                 "the split",
             )
             keys = [b"%d" % number for number in range(200)]

@@ -1,4 +1,4 @@
-"""Steps of the layout while operators change their mind, and nodes die, part and come back."""
+"""Rebalancing steps while operators revert changes, and nodes crash, are isolated and return."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from tests.node.cluster import BUCKET, GET, SET, Cluster, run
 from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
 
 
-def copies(cluster: Cluster) -> set[int]:
+def replication_factors(cluster: Cluster) -> set[int]:
     """The N of the bucket, as the nodes know it."""
     return {life.node.buckets.get(BUCKET).properties.n for life in cluster.lives.values()}
 
 
-def part_after_votes(cluster: Cluster, name: str) -> None:
-    """A node loses its links between the votes for its next commit and the news of it."""
+def isolate_after_vote(cluster: Cluster, name: str) -> None:
+    """Cut a node's links after it wins the vote for its next commit, and before it announces that commit."""
     commits = cluster.node(name).members.commits
-    agree = commits._win_vote
+    win_vote = commits._win_vote
 
-    async def agree_and_part(*arguments: object) -> None:
-        await agree(*arguments)  # type: ignore[arg-type]
+    async def win_vote_and_cut(*arguments: object) -> None:
+        await win_vote(*arguments)  # type: ignore[arg-type]
         cluster.cut(name)
 
-    commits._win_vote = agree_and_part  # type: ignore[method-assign]
+    commits._win_vote = win_vote_and_cut  # type: ignore[method-assign]
 
 
-def test_change_of_copies_can_be_taken_back() -> None:
+def test_change_of_n_can_be_reverted() -> None:
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=64) as cluster:
             writer = Writer(cluster)
@@ -44,14 +44,14 @@ def test_change_of_copies_can_be_taken_back() -> None:
             await cluster.pass_s(0.5)
             await cluster.node("n3").administration.revert()
             await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
-            assert copies(cluster) == {3}
+            assert replication_factors(cluster) == {3}
             await writer.see_the_end()
             assert writer.failed == []
 
     run(scenario())
 
 
-def test_change_of_copies_goes_on_without_the_node_that_began_it() -> None:
+def test_change_of_n_completes_without_the_node_that_began_it() -> None:
     async def scenario() -> None:
         async with Cluster(6, engine="log", partitions=64, spares=1) as cluster:
             assert (await cluster.set("n1", b"k", b"v")).ok
@@ -60,13 +60,13 @@ def test_change_of_copies_goes_on_without_the_node_that_began_it() -> None:
             await node.members.commits.resize(BUCKET, 3, 5)
             cluster.crash("n6")
             await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
-            assert copies(cluster) == {5}
+            assert replication_factors(cluster) == {5}
 
     run(scenario())
 
 
-def test_other_properties_set_apart_do_not_change_the_copies() -> None:
-    """Its data would have to move."""
+def test_properties_set_on_an_isolated_node_do_not_revert_n() -> None:
+    """That would require another rebalancing."""
 
     async def scenario() -> None:
         async with Cluster(6, engine="log", partitions=64, spares=1) as cluster:
@@ -79,13 +79,13 @@ def test_other_properties_set_apart_do_not_change_the_copies() -> None:
             await cluster.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=1_000_000))
             await cluster.heal()
             await cluster.pass_s(1)
-            assert copies(cluster) == {5}
+            assert replication_factors(cluster) == {5}
 
     run(scenario())
 
 
-def test_deletes_are_remembered_until_the_last_node_that_leaves_has_given_back_its_data() -> None:
-    """Whoever is alone in the layout need not be alone with its data."""
+def test_tombstones_are_kept_until_the_last_leaving_node_has_handed_off_its_data() -> None:
+    """The only node of a layout may not hold the only copy of its data yet."""
 
     async def scenario() -> None:
         async with Cluster(2, engine="log", partitions=4) as cluster:
@@ -104,8 +104,9 @@ def test_deletes_are_remembered_until_the_last_node_that_leaves_has_given_back_i
     run(scenario())
 
 
-def test_what_was_copied_for_one_of_two_layouts_apart_does_not_count_for_the_other() -> None:
-    """Both are of one version; all have what the one gives them, but for the node that had made the other."""
+def test_copy_for_one_of_two_concurrent_layouts_does_not_count_for_the_other() -> None:
+    """Both layouts have the same version. All nodes have the data of one of them, except the node that
+    committed the other."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
@@ -113,21 +114,21 @@ def test_what_was_copied_for_one_of_two_layouts_apart_does_not_count_for_the_oth
             replies = await cluster.answer(cluster.submit("n1", [(SET, key, key) for key in keys]))
             assert all(reply.ok for reply in replies)
             await cluster.isolate("n1")
-            apart = cluster.node("n1").administration
-            plan = await apart.stage({"action": "join", "node": "n5"})
-            await apart.commit(plan["version"], force=True)
-            there = cluster.node("n3")
+            isolated = cluster.node("n1").administration
+            plan = await isolated.stage({"action": "join", "node": "n5"})
+            await isolated.commit(plan["version"], force=True)
+            majority_node = cluster.node("n3")
             for capacity in range(50, 10, -1):
-                plan = await there.administration.stage(
+                plan = await majority_node.administration.stage(
                     {"action": "weight", "node": "n2", "capacity": capacity}
                 )
-                if there.members.plan().after.mark < cluster.node("n1").members.state.layout.mark:
+                if majority_node.members.plan().after.mark < cluster.node("n1").members.state.layout.mark:
                     break
-            await there.administration.commit(plan["version"], force=False)
+            await majority_node.administration.commit(plan["version"], force=False)
             await cluster.pass_s(3)
             await cluster.heal()
             await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
-            assert "n5" in there.members.state.layout.names
+            assert "n5" in majority_node.members.state.layout.names
             for name in cluster.names:
                 owned = {cluster.digest(key) for key in keys if name in cluster.preference(key)[:3]}
                 assert owned <= stored_digests(cluster, name), name
@@ -135,14 +136,14 @@ def test_what_was_copied_for_one_of_two_layouts_apart_does_not_count_for_the_oth
     run(scenario())
 
 
-def test_layout_is_not_taken_back_once_others_act_by_it_alone() -> None:
-    """Who takes it back loses its links between the votes for that and the news of it."""
+def test_layout_is_not_reverted_once_other_nodes_use_only_the_new_one() -> None:
+    """The reverting node loses its links after it wins the vote, and before it announces the revert."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
             members = cluster.node("n1").members
             await change_layout(cluster, {"action": "join", "node": "n5"})
-            part_after_votes(cluster, "n1")
+            isolate_after_vote(cluster, "n1")
             with pytest.raises(Unavailable):
                 await cluster.node("n1").administration.revert()
             others = cluster.node("n2").members.state
@@ -158,8 +159,8 @@ def test_layout_is_not_taken_back_once_others_act_by_it_alone() -> None:
     run(scenario())
 
 
-def test_step_waits_until_every_node_has_the_one_before_on_disk() -> None:
-    """Nodes that lose power together would go on by an older one, two steps behind the others."""
+def test_step_waits_until_every_node_has_the_previous_one_on_disk() -> None:
+    """Otherwise nodes that lose power together could resume with a layout two steps behind the others."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
@@ -172,7 +173,7 @@ def test_step_waits_until_every_node_has_the_one_before_on_disk() -> None:
     run(scenario())
 
 
-def test_clients_do_not_notice_that_the_orders_of_a_large_layout_take_a_while(
+def test_clients_do_not_notice_slowly_computed_preference_lists(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -220,12 +221,12 @@ def test_clients_do_not_notice_a_change_of_a_small_cluster(name: str) -> None:
     run(scenario())
 
 
-def test_copies_stay_where_another_commit_wins_over_their_change() -> None:
+def test_n_is_unchanged_if_another_commit_wins_over_its_change() -> None:
     async def scenario() -> None:
         async with Cluster(6, engine="log", partitions=16, spares=1) as cluster:
             assert (await cluster.set("n2", b"k", b"v")).ok
             await cluster.pass_s(1)
-            part_after_votes(cluster, "n6")
+            isolate_after_vote(cluster, "n6")
             with pytest.raises(Unavailable):
                 await cluster.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await cluster.pass_s(VOTE_HOLD_MS / 1000)
@@ -234,18 +235,18 @@ def test_copies_stay_where_another_commit_wins_over_their_change() -> None:
             await cluster.wait_until(lambda: state.layout.is_settled, "it ends", within_s=60)
             await cluster.heal()
             await cluster.pass_s(1)
-            assert copies(cluster) == {3}
+            assert replication_factors(cluster) == {3}
 
     run(scenario())
 
 
-def test_copies_of_a_bucket_that_is_not_known_here_yet_are_moved_too() -> None:
+def test_change_of_n_rebalances_a_bucket_that_the_node_does_not_know_yet() -> None:
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16) as cluster:
-            *_, stranger = cluster.preference(b"k", b"new")
+            *_, non_replica = cluster.preference(b"k", b"new")
             assert (await cluster.set(cluster.preference(b"k", b"new")[0], b"k", b"v", bucket=b"new")).ok
-            assert not cluster.node(stranger).buckets.get(b"new").stored
-            await cluster.node(stranger).bucket_changes.set_properties(b"new", BucketProperties(n=5))
+            assert not cluster.node(non_replica).buckets.get(b"new").stored
+            await cluster.node(non_replica).bucket_changes.set_properties(b"new", BucketProperties(n=5))
             assert not cluster.is_settled()
             await cluster.wait_until(cluster.is_settled, within_s=60)
             assert [cluster.values(name, b"k", b"new") for name in cluster.names] == [[b"v"]] * 5
@@ -253,8 +254,8 @@ def test_copies_of_a_bucket_that_is_not_known_here_yet_are_moved_too() -> None:
     run(scenario())
 
 
-def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
-    """By the layout to come five copies and three are the same; by the one before they are not."""
+def test_lowering_n_is_refused_while_nodes_leave() -> None:
+    """N=5 and N=3 give the same replicas in the next layout, but not in the previous one."""
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16) as cluster:
@@ -299,7 +300,7 @@ def test_n_changes_during_a_rebalancing_that_leaves_the_bucket_in_place() -> Non
             assert not cluster.is_settled()
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await cluster.wait_until(cluster.is_settled, within_s=60)
-            assert copies(cluster) == {5}
+            assert replication_factors(cluster) == {5}
 
     run(scenario())
 
@@ -316,7 +317,7 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
             await old.bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
             assert all(
                 reply.ok
-                for reply in await cluster.answer(cluster.submit("n1", [(SET, it, it) for it in keys]))
+                for reply in await cluster.answer(cluster.submit("n1", [(SET, key, key) for key in keys]))
             )
             fetcher, held = cluster.node("n2").rebalancing._fetcher, asyncio.Event()
             fetch_partitions = fetcher.fetch_partitions
@@ -325,7 +326,7 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
                 if n == before and not held.is_set():
                     held.set()
                     old.buckets.set_properties(BUCKET, BucketProperties(n=after))
-                    await cluster.wait_until(lambda: copies(cluster) == {after})
+                    await cluster.wait_until(lambda: replication_factors(cluster) == {after})
                     await cluster.pass_s(60 if restarts else 2)
                 return await fetch_partitions(version, n, *arguments)
 
@@ -333,7 +334,7 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
             await change_layout(cluster, {"action": "replace", "node": "n1", "with": "n2"})
             await held.wait()
             if restarts:
-                await cluster.wait_until(lambda: copies(cluster) == {after})
+                await cluster.wait_until(lambda: replication_factors(cluster) == {after})
                 await cluster.stop("n2")
                 await cluster.restart("n2")
             await cluster.wait_until(
@@ -349,10 +350,10 @@ def test_a_repair_covers_a_bucket_whose_n_changes_meanwhile() -> None:
 
     async def scenario() -> None:
         async with Cluster(2, partitions=16) as cluster:
-            hear = cluster.deafen("n1")
+            undeafen = cluster.deafen("n1")
             assert (await cluster.set("n2", b"k", b"v", w=1)).ok
             await cluster.pass_s(1)
-            hear()
+            undeafen()
             node = cluster.node("n1")
             pause = node.anti_entropy._pause
 
@@ -363,7 +364,7 @@ def test_a_repair_covers_a_bucket_whose_n_changes_meanwhile() -> None:
 
             node.anti_entropy._pause = change_first
             assert await node.anti_entropy.compare_with_live(30_000)
-            assert copies(cluster) == {4}
+            assert replication_factors(cluster) == {4}
             assert cluster.values("n1", b"k") == [b"v"]
 
     run(scenario())

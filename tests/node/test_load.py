@@ -61,7 +61,7 @@ def test_a_node_is_starved_if_most_ticks_are_late_without_work(gap_ms, cpu_ms, t
     assert Process().tick(gap_ms, cpu_ms, times).is_starved == is_starved
 
 
-def test_the_cpu_time_of_the_latest_stall_tells_a_freeze_from_a_slow_command():
+def test_cpu_time_of_the_latest_stall_distinguishes_a_freeze_from_a_slow_command():
     process = Process()
     for cpu_ms, was_frozen in ((50, False), (49, True), (1000, False)):
         assert process.spend(1000, cpu_ms).was_frozen() == was_frozen

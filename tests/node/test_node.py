@@ -1,4 +1,4 @@
-"""The end of a node: everything is closed, whatever fails on the way, and the failure is told."""
+"""Node shutdown closes everything despite failures, and reports them. Startup reports or repairs damage."""
 
 from __future__ import annotations
 
@@ -17,16 +17,15 @@ from tests.clocks import HandClock
 from tests.node.cluster import Cluster, run
 
 
-def test_failed_sync_is_told_at_the_end_although_it_was_long_ago() -> None:
-    """Cause: a node whose sync had failed in the middle of its life closed without a word, and its process
-    ended with code 0, "stopped cleanly", although acknowledged writes were not durable. Cure: the service of
-    the syncs tells at its stop, and everything is closed and the lock given back all the same.
-    """
+def test_earlier_fsync_failure_is_reported_at_shutdown() -> None:
+    """Regression: a node whose fsync had failed earlier closed silently, and exited with code 0, "stopped
+    cleanly", although acknowledged writes were not durable. Now the sync service raises when it stops, and
+    the node still closes everything and releases its lock."""
 
     async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
 
-        async def life(seed: int, *, fails: bool) -> None:
+        async def run_node(seed: int, *, fails: bool) -> None:
             world = await start_world(
                 configuration(), files=files, clock=clock, worker=HandWorker(), seed=seed
             )
@@ -40,17 +39,16 @@ def test_failed_sync_is_told_at_the_end_although_it_was_long_ago() -> None:
             await world.node.close()
 
         with pytest.raises(StorageFailed, match="sync failed"):
-            await life(1, fails=True)
-        await life(2, fails=False)
+            await run_node(1, fails=True)
+        await run_node(2, fails=False)
 
     asyncio.run(scenario())
 
 
-def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
-    """Cause: the end went from part to part, and the first that failed left the rest undone: a failed sync of
-    hints left the data's sync running on a closed engine, once a second for as long as the process went on.
-    Cure: every part is ended, and the failure is told after that.
-    """
+def test_node_shuts_down_completely_despite_a_failed_fsync_of_hints() -> None:
+    """Regression: the shutdown stopped at the first component that failed. A failed fsync of hints left the
+    data's sync running on a closed engine, once a second until the process exited. Now every component is
+    stopped, and the failure is raised afterwards."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -70,45 +68,45 @@ def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
     run(scenario())
 
 
-def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> None:
-    """Cause: "node metadata is unreadable", and no word of where, or of how the node comes back. Cure: the
-    node adds both, each time anew: it gives the directory back.
-    """
+def test_error_for_a_damaged_system_value_names_the_directory_and_the_remedy() -> None:
+    """Regression: the error said only "node metadata is unreadable", without the location or how to recover.
+    Now the node adds both, and releases the directory, so that a second start gets the same error."""
 
     async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
-        life = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
-        world = await life(configuration(node_id="n7"))
+        start_node = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
+        world = await start_node(configuration(node_id="n7"))
         await world.server.stop(0)
         await world.node.close()
         (damaged, at) = next(
-            (path, place)
+            (path, offset)
             for path in files.paths()
-            if (place := files.content(path).rfind(b"cluster:layout")) >= 0
+            if (offset := files.content(path).rfind(b"cluster:layout")) >= 0
         )
         files.flip(damaged, at + 20)
-        mended = await life(configuration(node_id="n7"), files=files.fork())
-        await mended.server.stop(0)
-        await mended.node.close()
+        recovered = await start_node(configuration(node_id="n7"), files=files.fork())
+        await recovered.server.stop(0)
+        await recovered.node.close()
         files.remove(f"{DIRECTORY}/log/MANIFEST")
         for _ in range(2):
             with pytest.raises(CorruptRecord) as caught:
-                await life(configuration(node_id="n7"))
+                await start_node(configuration(node_id="n7"))
             assert str(caught.value).startswith(f"{DIRECTORY}: node metadata is unreadable")
             assert f"move {DIRECTORY} away and start with --node-id n7 and a seed node" in str(caught.value)
 
     asyncio.run(scenario())
 
 
-def test_a_node_that_misses_a_part_of_its_directory_mends_it_or_says_so() -> None:
-    """Without its birth record, or without the engine's files: it began anew, or refused what was its own."""
+def test_node_restores_or_reports_missing_parts_of_its_directory() -> None:
+    """Regression: without its identity record or the engine's files, it started empty or refused its own
+    data."""
 
     async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
-        life = partial(start_world, clock=clock, worker=HandWorker(), seed=1)
+        start_node = partial(start_world, clock=clock, worker=HandWorker(), seed=1)
 
         async def start(disk: SimFiles, node_id: str | None = "n7") -> None:
-            world = await life(configuration(node_id=node_id), files=disk)
+            world = await start_node(configuration(node_id=node_id), files=disk)
             assert world.node.identity.node_id == "n7"
             await world.server.stop(0)
             await world.node.close()
@@ -149,13 +147,13 @@ def test_a_node_that_misses_a_part_of_its_directory_mends_it_or_says_so() -> Non
     asyncio.run(scenario())
 
 
-def test_a_lone_node_starts_again_once_its_operator_accepts_the_loss() -> None:
-    """In doubt about its system table it does not start, and there is no other node to compare with."""
+def test_single_node_starts_again_once_its_operator_accepts_the_loss() -> None:
+    """It does not start with an unverified system table, and has no peer to repair from."""
 
     async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
-        life = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
-        world = await life(configuration(node_id="n7"))
+        start_node = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
+        world = await start_node(configuration(node_id="n7"))
         assert await world.connect().call(b"SET", b"k", b"v") == b"+OK\r\n"
         await world.server.stop(0)
         await world.node.close()
@@ -165,9 +163,9 @@ def test_a_lone_node_starts_again_once_its_operator_accepts_the_loss() -> None:
             elif path.endswith("/log/0000000001.segment"):
                 files.flip(path, files.content(path).rfind(b"cluster:layout") + 20)
         with pytest.raises(CorruptRecord, match="--accept-loss"):
-            await life(configuration(node_id="n7"))
+            await start_node(configuration(node_id="n7"))
         for accept_loss in (True, False):
-            world = await life(configuration(node_id="n7", storage={"accept_loss": accept_loss}))
+            world = await start_node(configuration(node_id="n7", storage={"accept_loss": accept_loss}))
             assert await world.connect().call(b"GET", b"k") == b"$1\r\nv\r\n"
             assert await world.connect().call(b"GET", b"absent") == b"$-1\r\n"
             await world.server.stop(0)

@@ -1,4 +1,4 @@
-"""One option says that a disk is an old copy, and all parts of the node obey it."""
+"""One option declares a disk to be an old copy, and all components of the node honor it."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from tests.node.cluster import Cluster, run
 YEAR_MS = 365 * 86_400_000
 
 
-def set_options(one, name, **options):
-    config = one.configs[name]
-    one.configs[name] = replace(config, storage=replace(config.storage, **options))
+def set_options(cluster, name, **options):
+    config = cluster.configs[name]
+    cluster.configs[name] = replace(config, storage=replace(config.storage, **options))
 
 
-async def old_copy_of(one, name):
-    await one.stop(name)
-    disk = copy.deepcopy(one.disks[name])
-    await one.restart(name)
+async def old_copy_of(cluster, name):
+    await cluster.stop(name)
+    disk = copy.deepcopy(cluster.disks[name])
+    await cluster.restart(name)
     return disk
 
 
 @pytest.mark.parametrize("option", ["accept_old_copy", "accept_loss"])
-def test_an_exact_counter_does_not_go_back_while_the_node_with_the_last_writes_is_down(option):
+def test_strongly_consistent_counter_never_regresses_on_an_old_copy(option):
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "INCR", "counter")
@@ -50,7 +50,7 @@ def test_an_exact_counter_does_not_go_back_while_the_node_with_the_last_writes_i
     run(scenario())
 
 
-def test_one_start_with_the_option_is_enough_whatever_follows():
+def test_one_start_with_the_option_takes_effect_even_if_a_power_cut_follows():
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             incarnation = bucket_at(cluster, "n2").hard_state.incarnation
@@ -82,7 +82,7 @@ def test_the_node_counts_as_incomplete_until_it_has_the_later_writes():
     run(scenario())
 
 
-def test_the_option_also_lets_in_a_copy_that_is_older_than_the_horizon():
+def test_option_also_admits_a_copy_that_is_older_than_the_horizon():
     async def scenario():
         async with Cluster(3, engine="log") as cluster:
             await cluster.stop("n3")

@@ -1,4 +1,4 @@
-"""Clusters in virtual time whose hash is not BLAKE3. They do what any other cluster does."""
+"""Simulated clusters whose hash is not BLAKE3 behave like any other cluster."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from tests.node.cluster import run
 
 @pytest.fixture
 def hashes(monkeypatch):
-    """Call it with the hashes of the clusters that the test will found."""
+    """Call it with the hashes of the clusters that the test will create."""
 
     def choose(names: Iterator[str]) -> None:
-        birth, found = Nodes._birth, births.new_record
+        birth, new_record = Nodes._birth, births.new_record
 
         def founding(nodes, *arguments):
             if nodes._founder is None:
                 name = next(names)
-                monkeypatch.setattr(births, "new_record", lambda **facts: found(**facts, hash=name))
+                monkeypatch.setattr(births, "new_record", lambda **fields: new_record(**fields, hash=name))
             return birth(nodes, *arguments)
 
         monkeypatch.setattr(Nodes, "_birth", founding)
@@ -76,7 +76,7 @@ def test_records_are_stored_under_digests_of_the_hash(hashes):
         )
 
 
-def test_exchange_mends_keys_and_elements(hashes):
+def test_anti_entropy_repairs_keys_and_elements(hashes):
     hashes(repeat("sha256"))
 
     async def scenario():
@@ -103,7 +103,7 @@ def test_client_finds_the_replicas_of_a_key(hashes, properties):
             routes = Routes.decode((await client("SADIK.LAYOUT")).encode("latin-1"))
             for key in [*(b"k%d" % n for n in range(30)), *(b"{%d}k" % n for n in range(30))]:
                 found = routes.primaries_of(b"b", key, digest.address_digest(b"b", key))
-                assert [routes.nodes[one].node for one in found] == nodes.preference(key, b"b")[:3]
+                assert [routes.nodes[number].node for number in found] == nodes.preference(key, b"b")[:3]
 
     run(scenario())
 
@@ -126,7 +126,7 @@ def test_backup_is_restored_into_a_cluster_with_another_hash(hashes, old, new):
 
 
 @pytest.mark.parametrize("profile", ["default", "updates", pytest.param("exact", marks=pytest.mark.deep)])
-def test_simulated_world_keeps_its_promises(profile):
+def test_simulation_finds_no_violation(profile):
     result = run_seed(1, profile, hash="sha256")
     assert result.violations == []
     assert result.hash != run_seed(1, profile).hash

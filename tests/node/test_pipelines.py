@@ -1,4 +1,4 @@
-"""Pipelines of mixed commands on one connection: each command sees what those before it did, as in a dict."""
+"""Pipelines of mixed commands on one connection: each command sees the effects of all earlier ones."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ class Model:
         return OK
 
     def drop(self, keys: list[bytes]) -> bytes:
-        there = {key for key in keys if key in self.values}
-        for key in there:
+        existing = {key for key in keys if key in self.values}
+        for key in existing:
             del self.values[key]
             self.expiring.discard(key)
-        return b":%d\r\n" % len(there)
+        return b":%d\r\n" % len(existing)
 
     def answer(self, words: list[bytes]) -> bytes:
-        """The reply to a command, which is done."""
+        """Apply a command, and return its reply."""
         name, key, *rest = words
         value = self.values.get(key)
         match name:
             case b"SET" | b"SETEX":
                 return self.put(key, rest[-1] if name == b"SETEX" else rest[0], expires=len(rest) > 1)
             case b"MSET":
-                for one, its in zip(words[1::2], words[2::2], strict=True):
-                    self.put(one, its)
+                for pair_key, pair_value in zip(words[1::2], words[2::2], strict=True):
+                    self.put(pair_key, pair_value)
                 return OK
             case b"DEL" | b"UNLINK":
                 return self.drop(words[1:])
@@ -68,14 +68,14 @@ class Model:
             case b"SETNX":
                 return b":0\r\n" if value is not None else self.put(key, rest[0]) and b":1\r\n"
             case b"PERSIST":
-                must_be_visible = key in self.expiring
+                had_ttl = key in self.expiring
                 self.expiring.discard(key)
-                return b":%d\r\n" % must_be_visible
+                return b":%d\r\n" % had_ttl
         raise AssertionError(name)
 
 
-def drawn(rng: random.Random) -> list[bytes]:
-    """Some command; most are plain."""
+def random_command(rng: random.Random) -> list[bytes]:
+    """A random command. Most are simple reads and writes."""
     key, value = rng.choice(KEYS), b"%d" % rng.randrange(10**6)
     keys = rng.choices(KEYS, k=rng.randint(1, 5))
     return rng.choice(
@@ -92,14 +92,14 @@ def drawn(rng: random.Random) -> list[bytes]:
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_pipeline_answers_as_a_dict(nodes: int, seed: int) -> None:
+def test_pipeline_replies_match_a_dict_model(nodes: int, seed: int) -> None:
     async def scenario() -> None:
         rng = random.Random(seed)
         async with Cluster(nodes) as cluster:
             model = Model()
             for name in cluster.names * 4 if nodes == 1 else cluster.names:
                 client = cluster.connect(name)
-                commands = [drawn(rng) for _ in range(150)]
+                commands = [random_command(rng) for _ in range(150)]
                 client.send(b"".join(command(*words) for words in commands))
                 replies = await client.wait(len(commands))
                 for number, (words, reply) in enumerate(zip(commands, replies, strict=True)):

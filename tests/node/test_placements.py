@@ -1,4 +1,4 @@
-"""Nodes found a cluster with a placement, change it, and keep it from nodes that cannot read it."""
+"""Placement strategies of a running cluster: their validation, changes and documents."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from tests.node.cluster import Cluster, run
 TOKENS = {"action": "placement", "placement": "tokens", "vnodes": 4}
 
 
-async def commit(one, change) -> None:
-    operator = one.node("n1").administration
+async def commit(cluster, change) -> None:
+    operator = cluster.node("n1").administration
     await operator.commit((await operator.stage(change))["version"], force=False)
-    await one.wait_until(one.is_settled)
+    await cluster.wait_until(cluster.is_settled)
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_wrong_options_are_refused(options, text):
         NodeConfig(**options)
 
 
-def test_a_changed_placement_outlasts_a_restart_with_other_options(caplog):
+def test_changed_placement_survives_a_restart_with_other_options(caplog):
     async def scenario():
         async with Cluster(4, engine="log") as cluster:
             await commit(cluster, TOKENS)

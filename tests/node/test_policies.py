@@ -114,8 +114,8 @@ async def detection_s(bed):
     return bed.now_s - frozen_s
 
 
-def with_detector(story, detector, **options):
-    return measure(story, steady(nodes=3), policies=Policies(failure_detector=detector), **options)
+def with_detector(scenario, detector, **options):
+    return measure(scenario, steady(nodes=3), policies=Policies(failure_detector=detector), **options)
 
 
 @pytest.mark.deep
@@ -165,7 +165,7 @@ def test_heartbeats_are_regular_under_load_and_exclude_the_nodes_own_pause():
 
 
 @pytest.mark.deep
-def test_increments_keep_one_order_under_a_detector_that_suspects_everybody():
+def test_increments_stay_ordered_under_a_detector_that_suspects_all_nodes():
     replies, demoted = [], set()
 
     async def scenario(bed):
@@ -184,8 +184,8 @@ def test_increments_keep_one_order_under_a_detector_that_suspects_everybody():
     assert 200 < len(numbers) == len(set(numbers)) <= total <= len(replies)
 
 
-def read_stale_keys(select, left, reader=0):
-    """Read keys that are stale on n3, and append those that remain stale to ``left``."""
+def read_stale_keys(select, still_stale, reader=0):
+    """Read keys that are stale on n3, and append those that remain stale to ``still_stale``."""
     keys = [b"old", b"new", b"deleted", b"expiring", b"counter"]
 
     async def scenario(bed):
@@ -203,7 +203,7 @@ def read_stale_keys(select, left, reader=0):
         client = bed.client(node=reader)
         assert [await client.ask(key, b"GET", key) for key in keys] == [b"1", b"1", None, b"1", b"1"]
         await bed.sleep(0.1)
-        left.extend(bed.differing(keys))
+        still_stale.extend(bed.differing(keys))
         return sum(counter.value for node in bed.nodes for counter in node.node.instruments.repaired.values())
 
     shape = steady(nodes=3, hint_age_ms=1000, exchange_interval_ms=0)
@@ -212,20 +212,20 @@ def read_stale_keys(select, left, reader=0):
 
 @pytest.mark.deep
 @pytest.mark.parametrize("reader", [0, 2])
-def test_a_policy_can_skip_only_the_repair_of_plain_values(reader):
-    offered, left = [], []
-    assert read_stale_keys(lambda repairs: offered.extend(repairs) or [], left, reader) == 3
-    assert left == [b"old", b"new"]
+def test_policy_can_skip_only_the_repair_of_strings_without_a_ttl(reader):
+    offered, still_stale = [], []
+    assert read_stale_keys(lambda repairs: offered.extend(repairs) or [], still_stale, reader) == 3
+    assert still_stale == [b"old", b"new"]
     assert [repair[:4] for repair in offered] == [(b"0", b"old", "n3", False), (b"0", b"new", "n3", True)]
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("select", [fail, lambda _: False, lambda repairs: [repairs[0]._replace(node="n9")]])
 def test_a_faulty_read_repair_policy_repairs_everything(select):
-    left = []
+    still_stale = []
     with pytest.raises((KeyError, InvalidRequest), match=r"a bug|select returned an invalid result"):
-        read_stale_keys(select, left)
-    assert left == []
+        read_stale_keys(select, still_stale)
+    assert still_stale == []
 
 
 def test_phi_follows_the_normal_distribution_and_restarts_with_each_link():
