@@ -1,4 +1,4 @@
-"""A node in the test's process and a real Redis. Both are called like functions, and reply in bytes."""
+"""An in-process node and a real Redis. Both are called like functions, and reply in bytes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Harness:
         return self.client.connection.session
 
     def connect(self) -> Client:
-        """A further connection."""
+        """Open another connection."""
 
         async def connect() -> Client:
             return self.world.connect()
@@ -109,7 +109,7 @@ def encode_words(words: Sequence[bytes | str | int]) -> list[bytes]:
 
 
 class Redis:
-    """A connection to a real Redis that gives replies as the bytes they are."""
+    """A connection to a real Redis that returns replies as raw bytes."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=20)
@@ -142,15 +142,15 @@ class Redis:
 
 @contextmanager
 def running_redis(directory: str, server: str | None = REDIS_SERVER, *flags: str) -> Iterator[int]:
-    """The port of a Redis that keeps nothing, started for the tests and ended with them."""
+    """Start a Redis without persistence, yield its port, and stop it on exit."""
     assert server is not None
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
     start = [server, "--port", str(port), "--bind", "127.0.0.1", "--dir", directory]
-    with open(os.devnull, "wb") as nowhere:
+    with open(os.devnull, "wb") as devnull:
         process = subprocess.Popen(
-            [*start, "--save", "", "--appendonly", "no", *flags], stdout=nowhere, stderr=nowhere
+            [*start, "--save", "", "--appendonly", "no", *flags], stdout=devnull, stderr=devnull
         )
     try:
         deadline = time.monotonic() + 20

@@ -1,7 +1,7 @@
 """A whole node in the test's process: real server, coordinator and log engine over a simulated disk.
 
-Clients are fake transports, so a test says what arrives together, who reads and who does not, and when a sync
-runs. Nothing sleeps: time is a number, and the event loop is only asked to run what is ready.
+Clients are fake transports, so a test controls what arrives together, which clients read, and when an fsync
+runs. Nothing sleeps: the clock is manual, and the event loop only runs what is ready.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ from tests.clocks import HandClock
 DIRECTORY = "/data"
 OK = b"+OK\r\n"
 NIL = b"$-1\r\n"
-_PATIENCE = 20_000
+_TURNS_MAX = 20_000
 """Turns of the event loop before a reply counts as missing; none takes more than a few hundred."""
 SECRET = b"the secret of the nodes"
 PASSWORD = b"a good password"
 
 
 class HandWorker:
-    """Runs blocking work when told to, or at the end of the turn when ``by_hand`` is off."""
+    """Runs blocking work on request, or at the end of the turn if ``by_hand`` is off."""
 
     def __init__(self, *, by_hand: bool = False) -> None:
         self.by_hand = by_hand
@@ -66,16 +66,16 @@ class HandWorker:
         done(None)
 
     def run(self) -> None:
-        """The oldest piece of work, from its beginning to its end."""
+        """Run the oldest job and report its completion."""
         self.work()()
 
     def _run_next(self) -> None:
-        # The end of the node may have run it before.
+        # Closing the node may have run it already.
         if self.waiting:
             self.run()
 
     def work(self) -> Callable[[], None]:
-        """Do the oldest piece of work; what is returned reports it done."""
+        """Run the oldest job, and return a function that reports its completion."""
         work, done = self.waiting.pop(0)
         error: OSError | None = None
         try:
@@ -90,7 +90,7 @@ class HandWorker:
 
 
 class NoLinks(Links):
-    """The links of a node that stays alone. They need no socket and no timer."""
+    """The links of a standalone node, which need no socket and no timer."""
 
     async def start(self) -> Address:
         return NodeConfig().peer
@@ -103,13 +103,13 @@ class NoLinks(Links):
 
 
 class FakeTransport(asyncio.Transport):
-    """The server's side of a connection whose client reads, or does not.
+    """The server's side of a connection whose client may or may not read.
 
     Attributes:
-        received: What the client has read.
-        unsent: What it has not.
-        unsent_max: The most that ever was unsent.
-        taking: Whether the client reads now.
+        received: The bytes that the client has read.
+        unsent: The bytes that it has not read yet.
+        unsent_max: The high-water mark of ``unsent``.
+        taking: Whether the client is reading.
         finished: The server has closed its side.
     """
 
@@ -151,7 +151,7 @@ class FakeTransport(asyncio.Transport):
             self._protocol.pause_writing()
 
     def take(self) -> None:
-        """The client reads all that there is."""
+        """The client reads all pending bytes."""
         self.received += self.unsent
         self.unsent.clear()
         if self._paused:
@@ -195,7 +195,7 @@ class FakeTransport(asyncio.Transport):
 
 
 class Client:
-    """One client of the node in process."""
+    """One client of the in-process node."""
 
     def __init__(self, server: RespServer, number: int) -> None:
         self.connection = RespConnection(server)
@@ -204,7 +204,7 @@ class Client:
         self._taken: list[bytes] = []
 
     def send(self, *pieces: bytes) -> None:
-        """Bytes as the event loop would hand them over: each piece by itself, all in one turn."""
+        """Deliver bytes as the event loop would: each piece separately, all in one turn."""
         for piece in pieces:
             self.connection.data_received(piece)
 
@@ -214,7 +214,7 @@ class Client:
             self.transport.close()
 
     def replies(self) -> list[bytes]:
-        """The replies received so far, whole ones."""
+        """The complete replies received so far."""
         data = bytes(self.transport.received)
         at = 0
         while (end := reply_end(data, at)) is not None:
@@ -225,16 +225,16 @@ class Client:
 
     async def wait(self, count: int) -> list[bytes]:
         """The replies, once there are ``count``; fewer when the connection is closed before."""
-        for _ in range(_PATIENCE):
-            found = self.replies()
-            if len(found) >= count or self.closed:
-                return found
+        for _ in range(_TURNS_MAX):
+            replies = self.replies()
+            if len(replies) >= count or self.closed:
+                return replies
             await asyncio.sleep(0)
         raise AssertionError(f"{len(self.replies())} replies of {count}")
 
     async def wait_until_read(self) -> None:
         """A socket that the node does not read from delivers nothing."""
-        for _ in range(_PATIENCE):
+        for _ in range(_TURNS_MAX):
             if self.transport.reading or self.closed:
                 return
             await asyncio.sleep(0)
@@ -244,9 +244,9 @@ class Client:
         """One command; its reply."""
         before = len(self.replies())
         self.send(command(*words))
-        found = await self.wait(before + 1)
-        assert len(found) == before + 1
-        return found[-1]
+        replies = await self.wait(before + 1)
+        assert len(replies) == before + 1
+        return replies[-1]
 
     @property
     def closed(self) -> bool:
@@ -255,7 +255,7 @@ class Client:
 
 
 class World:
-    """A node and its clients; real ones may come to ``address``."""
+    """A node and its clients; real sockets may connect to ``address``."""
 
     def __init__(
         self,
@@ -317,10 +317,10 @@ async def start_world(
     seed: int,
     segment_bytes_max: int | None = None,
 ) -> World:
-    """A node that serves; whoever calls must end it.
+    """Start a serving node; the caller must stop it.
 
     Args:
-        segment_bytes_max: Takes the place of the option, which does not go below a MiB.
+        segment_bytes_max: Overrides the option, whose minimum is one MiB.
     """
     entropy = SeededEntropy(seed)
 
@@ -366,14 +366,14 @@ async def start_world(
     try:
         node.start(peer=str(peer), resp=str(address), http="")
     except BaseException:
-        # Where a power cut comes with the node's first words.
+        # A simulated power cut may hit the node's first writes.
         await server.stop(0)
         raise
     return World(node, server, address, clock, worker)
 
 
 async def settle(server: RespServer) -> None:
-    """Run what is ready, and then what input has caused that waited for its turn."""
+    """Run what is ready, and then the work of input that was waiting for its turn."""
     for _ in range(2):
         for _ in range(50):
             await asyncio.sleep(0)
@@ -384,7 +384,7 @@ async def settle(server: RespServer) -> None:
 
 def resp_server(node: FullNode, clock: Clock, node_id: str, quotas: Quotas | None = None) -> RespServer:
     """The RESP server of a node. It does not listen yet."""
-    facts = ServerInfo(
+    info = ServerInfo(
         node_id=node_id, cluster="c", started_ms=clock.wall_ms(), run_id="0" * 40, data_directory=DIRECTORY
     )
     return RespServer(
@@ -392,7 +392,7 @@ def resp_server(node: FullNode, clock: Clock, node_id: str, quotas: Quotas | Non
         node.config,
         clock=clock,
         instruments=RespInstruments(Registry()),
-        server_info=facts,
+        server_info=info,
         logins=logins(node.config.secret, node, clock),
         quotas=quotas,
     )
@@ -485,46 +485,46 @@ def pubsub_reply(*items: bytes | int | None) -> bytes:
     return array([b":%d\r\n" % item if isinstance(item, int) else bulk(item) for item in items])
 
 
-def run_with_client(story: Callable[[World, Client], Coroutine[Any, Any, None]], **options: Any) -> None:
+def run_with_client(scenario: Callable[[World, Client], Coroutine[Any, Any, None]], **options: Any) -> None:
     async def main() -> None:
         async with running(configuration(**options)) as world:
-            await story(world, world.connect())
+            await scenario(world, world.connect())
 
     asyncio.run(main())
 
 
-def run_with_secret(story: Callable[[World], Awaitable[None]]) -> None:
-    async def whole() -> None:
+def run_with_secret(scenario: Callable[[World], Awaitable[None]]) -> None:
+    async def main() -> None:
         async with running(configuration(secret=SECRET)) as world:
-            await story(world)
+            await scenario(world)
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
 async def add_user(world: World, name: str, **permissions: tuple[bytes, ...]) -> None:
-    kept = await world.server.logins.hash_password(PASSWORD)
-    await world.server.logins.store(Account(name, 0, kept, **permissions))
+    password_hash = await world.server.logins.hash_password(PASSWORD)
+    await world.server.logins.store(Account(name, 0, password_hash, **permissions))
 
 
 @contextmanager
 def node_in_thread() -> Iterator[str]:
     """The address of a node whose event loop is in a thread."""
     ready: threading.Event = threading.Event()
-    told: dict[str, Any] = {}
+    shared: dict[str, Any] = {}
 
     async def serve() -> None:
         async with running() as world:
-            told.update(address=str(world.address), loop=asyncio.get_running_loop(), over=asyncio.Event())
+            shared.update(address=str(world.address), loop=asyncio.get_running_loop(), over=asyncio.Event())
             ready.set()
-            await told["over"].wait()
+            await shared["over"].wait()
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()))
     thread.start()
     assert ready.wait(20)
     try:
-        yield told["address"]
+        yield shared["address"]
     finally:
-        told["loop"].call_soon_threadsafe(told["over"].set)
+        shared["loop"].call_soon_threadsafe(shared["over"].set)
         thread.join()
 
 

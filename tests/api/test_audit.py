@@ -1,4 +1,4 @@
-"""The audit log: what was changed by whom, however many lines there are and whatever the log's level."""
+"""The audit log records who changed what, with no rate limit and whatever the log level."""
 
 from __future__ import annotations
 
@@ -26,32 +26,32 @@ Audit = Callable[[], list[dict[str, object]]]
 
 @pytest.fixture
 def audit(monkeypatch: pytest.MonkeyPatch) -> Iterator[Audit]:
-    """Gives the lines that a node has written which logs errors only."""
+    """A function that returns the lines written by a node whose log level is ``error``."""
     texts: list[str] = []
     monkeypatch.setattr(standard_streams, "tell", lambda text: texts.append(text) or True)
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     configure_logging(LogConfig(level="error", format="json"))
 
-    def found() -> list[dict[str, object]]:
+    def logged_events() -> list[dict[str, object]]:
         events = [json.loads(text) for text in texts]
         assert {event["logger"] for event in events} == {"sadik.audit"}
         return events
 
-    yield found
+    yield logged_events
     root.handlers[:] = handlers
     root.setLevel(level)
 
 
-def test_changes_over_http_are_told_without_passwords(audit: Audit) -> None:
-    """Users, layout and properties; neither reads nor writes of values, nor what is refused."""
+def test_changes_over_http_are_audited_without_passwords(audit: Audit) -> None:
+    """Users, layout and properties are audited; reads, writes of values and refused requests are not."""
 
     async def scenario(http: Harness) -> None:
         headers = {"Authorization": f"Bearer {SECRET.decode()}", "Content-Type": "application/json"}
-        order = b'{"action": "add", "name": "ann", "password": "correct horse", "write": ["shop*"]}'
+        new_user = b'{"action": "add", "name": "ann", "password": "correct horse", "write": ["shop*"]}'
         for method, target, body in (
-            ("POST", "/v1/users", order),
-            ("POST", "/v1/users", order),
+            ("POST", "/v1/users", new_user),
+            ("POST", "/v1/users", new_user),
             ("GET", "/v1/users", None),
             ("PUT", "/v1/buckets/b", b'{"lww": true}'),
             ("PUT", "/v1/kv/b/k", b"v"),
@@ -60,19 +60,18 @@ def test_changes_over_http_are_told_without_passwords(audit: Audit) -> None:
             await http.request(method, target, headers, body)
 
     run_http(scenario, secret=SECRET)
-    found = audit()
-    assert [(one["user"], one["change"], one["outcome"]) for one in found] == [
+    events = audit()
+    assert [(one["user"], one["change"], one["outcome"]) for one in events] == [
         ("default", "POST /v1/users", "done"),
         ("default", "PUT /v1/buckets/b", "done"),
         ("default", "POST /v1/layout/stage", "done"),
     ]
-    assert found[0]["given"] == {"action": "add", "name": "ann", "write": ["shop*"]}
-    assert str(found[0]["address"]).startswith("127.0.0.1:")
-    assert "correct horse" not in json.dumps(found)
+    assert events[0]["given"] == {"action": "add", "name": "ann", "write": ["shop*"]}
+    assert str(events[0]["address"]).startswith("127.0.0.1:")
+    assert "correct horse" not in json.dumps(events)
 
 
-def test_flushes_and_settings_are_told(audit: Audit) -> None:
-    """With whoever sent them over the Redis protocol."""
+def test_flushes_and_config_set_are_audited(audit: Audit) -> None:
 
     async def scenario() -> None:
         async with running(configuration(secret=SECRET)) as world:
@@ -85,13 +84,13 @@ def test_flushes_and_settings_are_told(audit: Audit) -> None:
             assert (await client.call(b"CONFIG", b"SET", b"slowlog-max-len", b"x")).startswith(b"-ERR")
 
     asyncio.run(scenario())
-    found = audit()
-    assert [one["change"] for one in found] == ["FLUSHDB"] * 100 + ["CONFIG SET"]
-    assert found[0]["given"] == {"buckets": ["shop"]}
-    assert found[100]["given"] == {"slowlog-max-len": "7"}
+    events = audit()
+    assert [one["change"] for one in events] == ["FLUSHDB"] * 100 + ["CONFIG SET"]
+    assert events[0]["given"] == {"buckets": ["shop"]}
+    assert events[100]["given"] == {"slowlog-max-len": "7"}
 
 
-def test_change_that_may_have_happened_is_told_as_such(audit: Audit) -> None:
+def test_change_that_may_have_been_applied_is_audited_as_unknown(audit: Audit) -> None:
     for failure in (Unavailable("lost", maybe_applied=True), Unavailable("down"), InvalidRequest("no")):
         with pytest.raises(type(failure)), audited("ann", "h:1", "FLUSHDB", dict):
             raise failure

@@ -1,4 +1,4 @@
-"""Users as their clients meet them: log-ins, changes while they work, messages, and three nodes."""
+"""Users as clients see them: logins, changes on open connections, pub/sub messages, and three nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ DENIED = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 
 
 def test_user_logs_in_by_auth_and_by_hello() -> None:
-    """With the password only; the secret of the nodes opens everything, as ever."""
+    """A user needs its own password; the cluster secret logs in the default user."""
 
     async def scenario(world: World) -> None:
         await add_user(world, "ann", write=(b"0",))
@@ -56,8 +56,8 @@ def test_user_logs_in_by_auth_and_by_hello() -> None:
     run_with_secret(scenario)
 
 
-def test_changes_hold_for_open_connections() -> None:
-    """The next command meets them, whether it is one for the batch or not; a removed user is cut off."""
+def test_permission_changes_apply_to_open_connections() -> None:
+    """They apply from the next command on, batched or not; a removed user is disconnected."""
 
     async def scenario(world: World) -> None:
         await add_user(world, "ann", write=(b"0",))
@@ -79,7 +79,7 @@ def test_changes_hold_for_open_connections() -> None:
     run_with_secret(scenario)
 
 
-def test_messages_reach_whoever_may_read_their_bucket() -> None:
+def test_messages_reach_only_users_who_may_read_their_bucket() -> None:
     """Channels have no owner: the bucket from which a message is published decides."""
 
     async def scenario(world: World) -> None:
@@ -94,59 +94,59 @@ def test_messages_reach_whoever_may_read_their_bucket() -> None:
         for bucket in (b"a", b"b", b"c"):
             await operator.call(b"SADIK.USE", bucket)
             await operator.call(b"PUBLISH", b"news", b"of " + bucket)
-        assert [b"of a" in one for one in ann.replies()[3:]] == [True]
-        assert [b"of b" in one for one in bob.replies()[3:]] == [True]
+        assert [b"of a" in reply for reply in ann.replies()[3:]] == [True]
+        assert [b"of b" in reply for reply in bob.replies()[3:]] == [True]
 
     run_with_secret(scenario)
 
 
-def test_old_secret_counts_while_it_is_replaced() -> None:
-    """Operators see by a metric when no client gives it any more."""
+def test_old_secret_is_accepted_during_rotation() -> None:
+    """A metric shows operators when no client uses it any more."""
 
     async def scenario() -> None:
-        known = logins(SECRET, old_secret=b"the one before this")
-        assert known.by_token(SECRET) is OPERATOR
-        assert await known.log_in(b"default", SECRET, "h:1") is OPERATOR
-        assert known._old.value == 0
-        assert await known.log_in(b"default", b"the one before this", "h:1") is OPERATOR
-        assert known.by_token(b"the one before this") is OPERATOR
-        assert known._old.value == 2
-        assert known.by_token(b"the one before that") is None
+        auth = logins(SECRET, old_secret=b"the one before this")
+        assert auth.by_token(SECRET) is OPERATOR
+        assert await auth.log_in(b"default", SECRET, "h:1") is OPERATOR
+        assert auth._old.value == 0
+        assert await auth.log_in(b"default", b"the one before this", "h:1") is OPERATOR
+        assert auth.by_token(b"the one before this") is OPERATOR
+        assert auth._old.value == 2
+        assert auth.by_token(b"the one before that") is None
 
     asyncio.run(scenario())
 
 
 def test_good_password_is_hashed_once() -> None:
-    """Clients that all come back at once cost one slow hash, and a changed password another."""
+    """Many clients that reconnect at once cost one slow hash, and a changed password costs another."""
 
     async def scenario() -> None:
-        known = logins(SECRET)
+        auth = logins(SECRET)
         hashed = 0
-        slow = known._scrypt
+        slow = auth._scrypt
 
         async def counted(password: bytes, salt: bytes, passes: int) -> bytes:
             nonlocal hashed
             hashed += 1
             return await slow(password, salt, passes)
 
-        known._scrypt = counted  # type: ignore[method-assign]
-        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
-        found = await asyncio.gather(*(known.log_in(b"ann", PASSWORD, f"h{n}:1") for n in range(2000)))
-        assert {user.name for user in found if user} == {"ann"}
+        auth._scrypt = counted  # type: ignore[method-assign]
+        await auth.store(Account("ann", 0, await auth.hash_password(PASSWORD)))
+        users = await asyncio.gather(*(auth.log_in(b"ann", PASSWORD, f"h{n}:1") for n in range(2000)))
+        assert {user.name for user in users if user} == {"ann"}
         assert hashed == 2
-        await known.store(Account("ann", 0, await known.hash_password(b"another password")))
-        assert await known.log_in(b"ann", PASSWORD, "h:1") is None
-        assert await known.log_in(b"ann", b"another password", "h2:1") is not None
+        await auth.store(Account("ann", 0, await auth.hash_password(b"another password")))
+        assert await auth.log_in(b"ann", PASSWORD, "h:1") is None
+        assert await auth.log_in(b"ann", b"another password", "h2:1") is not None
         assert hashed == 5
 
     asyncio.run(scenario())
 
 
-def test_password_is_hashed_as_owasp_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_password_hash_uses_the_owasp_scrypt_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    kept = asyncio.run(logins(SECRET).hash_password(PASSWORD))
-    key = hashlib.scrypt(PASSWORD, salt=kept[:16], n=1 << 14, r=8, p=5, dklen=32)
-    assert kept == kept[:16] + key + b"\5"
+    stored = asyncio.run(logins(SECRET).hash_password(PASSWORD))
+    key = hashlib.scrypt(PASSWORD, salt=stored[:16], n=1 << 14, r=8, p=5, dklen=32)
+    assert stored == stored[:16] + key + b"\5"
 
 
 def test_password_hash_of_one_pass_stays_valid() -> None:
@@ -154,7 +154,10 @@ def test_password_hash_of_one_pass_stays_valid() -> None:
 
     async def scenario() -> None:
         new, salt = logins(SECRET), bytes(range(16))
-        kept = {"old": salt + await new._scrypt(PASSWORD, salt, 1), "new": await new.hash_password(PASSWORD)}
+        hashes = {
+            "old": salt + await new._scrypt(PASSWORD, salt, 1),
+            "new": await new.hash_password(PASSWORD),
+        }
         passes: list[int] = []
         slow = new._scrypt
 
@@ -163,56 +166,56 @@ def test_password_hash_of_one_pass_stays_valid() -> None:
             return await slow(password, salt, count)
 
         new._scrypt = counted  # type: ignore[method-assign]
-        for name, found in (("old", [1, 4]), ("new", [5]), ("nobody", [5])):
-            if name in kept:
-                await new.store(Account(name, 0, kept[name]))
+        for name, expected_passes in (("old", [1, 4]), ("new", [5]), ("nobody", [5])):
+            if name in hashes:
+                await new.store(Account(name, 0, hashes[name]))
             passes.clear()
             assert await new.log_in(name.encode(), b"another", "h:1") is None
-            assert passes == found
-            assert (await new.log_in(name.encode(), PASSWORD, "h2:1") is not None) == (name in kept)
+            assert passes == expected_passes
+            assert (await new.log_in(name.encode(), PASSWORD, "h2:1") is not None) == (name in hashes)
 
     asyncio.run(scenario())
 
 
-def test_whoever_fails_waits_longer_each_time() -> None:
-    """Per name and address, up to a second; a minute later it is forgotten, and others never notice."""
+def test_failed_logins_are_delayed_with_exponential_backoff() -> None:
+    """Per name and address, up to a second; it resets after a minute, and other clients are unaffected."""
 
     async def scenario() -> None:
         pauses: list[float] = []
         clock = HandClock(EPOCH_MS)
-        known = logins(SECRET, clock=clock, pauses=pauses)
-        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
+        auth = logins(SECRET, clock=clock, pauses=pauses)
+        await auth.store(Account("ann", 0, await auth.hash_password(PASSWORD)))
         for _ in range(7):
-            assert await known.log_in(b"ann", b"a guess", "10.0.0.1:5000") is None
+            assert await auth.log_in(b"ann", b"a guess", "10.0.0.1:5000") is None
         assert pauses == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
-        assert await known.log_in(b"ann", PASSWORD, "10.0.0.2:5000") is not None
+        assert await auth.log_in(b"ann", PASSWORD, "10.0.0.2:5000") is not None
         assert len(pauses) == 6
         clock.now_ms += 61_000
-        assert await known.log_in(b"bob", b"a guess", "10.0.0.1:5000") is None
-        assert await known.log_in(b"ann", b"a guess", "10.0.0.1:5000") is None
+        assert await auth.log_in(b"bob", b"a guess", "10.0.0.1:5000") is None
+        assert await auth.log_in(b"ann", b"a guess", "10.0.0.1:5000") is None
         assert len(pauses) == 6
-        assert known._failed.value == 9
+        assert auth._failed.value == 9
 
     asyncio.run(scenario())
 
 
-def test_guesses_side_by_side_are_no_faster() -> None:
-    """They wait for each other, the right one too, and beyond a few they are refused."""
+def test_concurrent_guesses_are_no_faster() -> None:
+    """Attempts are serialized, even the correct one, and beyond a few they are refused."""
 
     async def scenario() -> None:
         gate = asyncio.Event()
-        known = logins(SECRET)
-        known._pause = lambda seconds: gate.wait()  # type: ignore[assignment,return-value]
-        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
-        assert await known.log_in(b"ann", PASSWORD, "h:1") is not None
-        assert await known.log_in(b"ann", b"guess 0", "h:1") is None
-        wrong = [asyncio.ensure_future(known.log_in(b"ann", b"guess %d" % n, "h:1")) for n in range(15)]
-        right = asyncio.ensure_future(known.log_in(b"ann", PASSWORD, "h:1"))
+        auth = logins(SECRET)
+        auth._pause = lambda seconds: gate.wait()  # type: ignore[assignment,return-value]
+        await auth.store(Account("ann", 0, await auth.hash_password(PASSWORD)))
+        assert await auth.log_in(b"ann", PASSWORD, "h:1") is not None
+        assert await auth.log_in(b"ann", b"guess 0", "h:1") is None
+        wrong = [asyncio.ensure_future(auth.log_in(b"ann", b"guess %d" % n, "h:1")) for n in range(15)]
+        right = asyncio.ensure_future(auth.log_in(b"ann", PASSWORD, "h:1"))
         for _ in range(100):
             await asyncio.sleep(0)
         assert not right.done()
         with pytest.raises(Overloaded):
-            await known.log_in(b"ann", b"one more", "h:1")
+            await auth.log_in(b"ann", b"one more", "h:1")
         gate.set()
         assert await asyncio.gather(*wrong) == [None] * 15
         assert await right is not None
@@ -220,14 +223,14 @@ def test_guesses_side_by_side_are_no_faster() -> None:
     asyncio.run(scenario())
 
 
-def test_users_come_to_all_nodes_and_rights_hold_there() -> None:
+def test_users_replicate_to_all_nodes_and_their_permissions_apply_there() -> None:
     """Within a second, also for commands that the client's node forwards."""
 
     async def scenario() -> None:
         async with Cluster(3, secret=SECRET) as cluster:
             first = cluster.connect("n1")
-            known = cluster.lives["n1"].server.logins  # type: ignore[union-attr]
-            await known.store(Account("ann", 0, await known.hash_password(PASSWORD), write=(b"a",)))
+            auth = cluster.lives["n1"].server.logins  # type: ignore[union-attr]
+            await auth.store(Account("ann", 0, await auth.hash_password(PASSWORD), write=(b"a",)))
             client = cluster.connect("n3")
             await cluster.wait_until(lambda: cluster.node("n3").users.account("ann") is not None, within_s=1)
             assert await client.call(b"AUTH", b"ann", PASSWORD) == OK
@@ -237,15 +240,17 @@ def test_users_come_to_all_nodes_and_rights_hold_there() -> None:
                 assert await client.call(b"APPEND", b"k%d" % number, b"v") == b":1\r\n"
                 script = b"return redis.call('APPEND', KEYS[1], 'v')"
                 assert await client.call(b"EVAL", script, b"1", b"k%d" % number) == b":2\r\n"
-            await known.store(Account("ann", 0, removed=True))
+            await auth.store(Account("ann", 0, removed=True))
             await cluster.wait_until(lambda: client.closed, within_s=1)
             assert (await first.call(b"PING")).startswith(b"-NOAUTH")
 
     run_cluster(scenario())
 
 
-def test_node_that_has_lost_its_secret_says_what_that_means(caplog: pytest.LogCaptureFixture) -> None:
-    """Users of an open node are no protection."""
+def test_node_with_users_but_no_secret_warns_that_authentication_is_off(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Without a secret, users protect nothing."""
 
     async def scenario() -> None:
         for secret in (SECRET, None):

@@ -1,4 +1,5 @@
-"""Log lines: what others cause again and again is counted; no fault of standard error reaches the node."""
+"""Logging: repeated lines are rate-limited and counted, and failures of standard error never affect the
+node."""
 
 from __future__ import annotations
 
@@ -32,34 +33,34 @@ class Output:
         return self.takes
 
     def lines(self) -> list[str]:
-        """What came since the last call, without time and level."""
+        """The lines written since the last call, without time and level."""
         text, self.text = self.text, ""
         return [line.split(" ", 2)[2].removeprefix("sadik.test ") for line in text.splitlines()]
 
 
 @pytest.fixture
 def output(monkeypatch):
-    made = Output()
-    monkeypatch.setattr(standard_streams, "tell", made.tell)
+    fake = Output()
+    monkeypatch.setattr(standard_streams, "tell", fake.tell)
     make = logging.getLogRecordFactory()
 
-    def at_that_time(*arguments, **named):
+    def record_with_fake_time(*arguments, **named):
         record = make(*arguments, **named)
-        record.created = made.now_s
+        record.created = fake.now_s
         return record
 
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
-    logging.setLogRecordFactory(at_that_time)
+    logging.setLogRecordFactory(record_with_fake_time)
     configure_logging(LogConfig())
-    yield made
+    yield fake
     logging.setLogRecordFactory(make)
     root.handlers[:] = handlers
     root.setLevel(level)
 
 
-def test_stranger_who_knocks_for_hours_is_a_line_a_minute(output):
-    """The first line comes at once, the others with the number of those between them."""
+def test_repeated_warning_is_logged_once_per_minute(output):
+    """The first line is written at once; later ones carry the number of suppressed lines."""
     for second in range(3600):
         port = 32_768 + 9 * second % 32_768
         log.warning("%s as node %s is not let in: %s", f"127.0.0.1:{port}", "x", "other cluster")
@@ -70,45 +71,45 @@ def test_stranger_who_knocks_for_hours_is_a_line_a_minute(output):
     assert all(line.endswith("other cluster (59 similar lines suppressed)") for line in others)
 
 
-def test_lines_that_differ_in_more_than_numbers_are_all_there(output):
-    """What one node does must not hide what another one does."""
+def test_lines_that_differ_in_more_than_numbers_are_all_logged(output):
+    """Lines about one node must not suppress those about another."""
     for count, node in enumerate(["n1", "n2", "n3"] * 3):
         log.warning("node %s at 10.0.0.1:7381, attempt %d: %s", node, count, "cannot be reached")
     assert [line.split()[1] for line in output.lines()] == ["n1", "n2", "n3"]
 
 
-def test_who_chooses_the_text_is_bounded_too(output):
-    """Names of strangers, digests of records: each line is another one."""
+def test_lines_with_ever_different_text_are_rate_limited_too(output):
+    """With names of unknown nodes or digests of records, every line is different."""
 
-    def come(*names: str) -> None:
+    def warn_about(*names: str) -> None:
         for name in names:
             log.warning("node %s sent nonsense", name)
 
-    come(*(f"x{number}" for number in range(10 * LINES_MAX)))
+    warn_about(*(f"x{number}" for number in range(10 * LINES_MAX)))
     assert len(output.lines()) == LINES_MAX
     output.now_s += INTERVAL_S
-    come("y")
+    warn_about("y")
     assert output.lines() == [f"node y sent nonsense ({9 * LINES_MAX} similar lines suppressed)"]
 
 
-def test_node_that_comes_and_goes_is_told_each_time(output):
-    """Were one of these lines left out, the last word about a node would be wrong: they are bounded late."""
+def test_each_change_of_a_flapping_node_is_logged(output):
+    """Dropping one of these lines would leave the node's last logged state wrong, so their limit is high."""
     for _ in range(EQUAL_EVENTS_MAX + 5):
         log.info("node n2 is down")
         log.info("node n2 is up")
     assert output.lines() == ["node n2 is down", "node n2 is up"] * EQUAL_EVENTS_MAX
 
 
-def test_debug_lines_are_all_there(output):
-    """Who asks for them looks for something."""
+def test_debug_lines_are_never_suppressed(output):
+    """An operator who enables them is looking for something."""
     configure_logging(LogConfig(level="debug"))
     for _ in range(3 * LINES_MAX):
         log.debug("x")
     assert len(output.lines()) == 3 * LINES_MAX
 
 
-def test_other_errors_of_one_place_are_told_apart(output):
-    """Requests that fail share their line of code."""
+def test_different_errors_from_one_call_site_are_logged_separately(output):
+    """All failed requests are logged by the same line of code."""
     for error in (ValueError("a"), ValueError("b"), ValueError("a")):
         log.error("GET failed", exc_info=error)
     assert output.lines() == ["GET failed | ValueError: a", "GET failed | ValueError: b"]
@@ -121,8 +122,8 @@ def test_clock_that_jumps_back_does_not_silence_the_log(output):
     assert output.lines() == ["x", "x"]
 
 
-def test_last_events_are_kept_whatever_is_written(output):
-    """People who look at the cluster see what happened, also where the log has warnings only."""
+def test_recent_events_are_kept_whatever_the_log_level(output):
+    """The overview shows what happened, even if the log has only warnings."""
     events = configure_logging(LogConfig(level="warning"))
     log.info("node %s is\ndown", "n2")
     log.debug("too much")
@@ -136,7 +137,7 @@ def test_last_events_are_kept_whatever_is_written(output):
     assert len(events) == EVENTS_MAX
 
 
-def test_lines_of_scripts_are_written_and_no_events(output):
+def test_script_log_lines_are_written_but_are_not_events(output):
     events = configure_logging(LogConfig())
     log.warning("a disk is full")
     for number in range(EVENTS_MAX):
@@ -145,25 +146,25 @@ def test_lines_of_scripts_are_written_and_no_events(output):
     assert len(output.lines()) == 1 + EVENTS_MAX
 
 
-def test_node_that_flickers_is_one_event(output):
-    """The log has it all; people want to know how it is now, and that it was away for minutes."""
+def test_flapping_node_is_one_event(output):
+    """The log has every change; events show the current state, and outages that lasted minutes."""
     events = configure_logging(LogConfig())
 
-    def come(*texts: str) -> None:
+    def log_states(*texts: str) -> None:
         for text in texts:
             log.info("node n2 is %s", text, extra={"subject": "n2"})
             log.info("node n3 is %s", text, extra={"subject": "n3"})
 
-    come("up", "down", "up")
+    log_states("up", "down", "up")
     assert [event.text for event in events] == ["node n2 is up", "node n3 is up"]
     assert len(output.lines()) == 6
     output.now_s += 60
-    come("down")
+    log_states("down")
     assert [event.text for event in events][2:] == ["node n2 is down", "node n3 is down"]
 
 
-def test_json_has_the_number_as_a_member(output):
-    """And text that is not UTF-8 is still a line."""
+def test_json_line_has_the_suppressed_count_as_a_field(output):
+    """Text that is not valid UTF-8 is still logged."""
     configure_logging(LogConfig(format="json"))
     for _ in range(2):
         for _ in range(3):
@@ -174,8 +175,8 @@ def test_json_has_the_number_as_a_member(output):
     assert [event.get("left_out") for event in events] == [None, 2]
 
 
-def test_lines_that_nobody_took_are_counted(output):
-    """After a full disk or a terminal that stood still."""
+def test_lines_that_standard_error_did_not_accept_are_counted(output):
+    """For example, after a full disk or a blocked terminal."""
     output.takes = False
     for name in "abc":
         log.warning("lost %s", name)
@@ -188,7 +189,7 @@ def test_lines_that_nobody_took_are_counted(output):
 
 
 def test_log_line_that_cannot_be_formatted_raises_nothing(output, capsys):
-    """The node goes on; Python says where the mistake is."""
+    """The node continues, and Python reports where the mistake is."""
     # Without the test runner's own handler.
     configure_logging(LogConfig())
     log.warning("%d", "x")
@@ -198,7 +199,7 @@ def test_log_line_that_cannot_be_formatted_raises_nothing(output, capsys):
 
 @pytest.fixture
 def descriptor(monkeypatch):
-    """A pipe in the place of standard error: its reading end."""
+    """Replace standard error with a pipe, and yield its read end."""
     reader, writer = os.pipe()
     monkeypatch.setattr(standard_streams, "_DESCRIPTOR", writer)
     yield reader
@@ -209,8 +210,8 @@ def descriptor(monkeypatch):
             assert end == reader, "closed by the test"
 
 
-def test_reader_that_stands_still_holds_nobody_up(descriptor):
-    """A write to a full pipe would wait for ever; when there is room again, lines come again."""
+def test_stalled_reader_does_not_block_the_node(descriptor):
+    """A write to a full pipe would block forever; once it has drained, lines are written again."""
     line = "x" * 999 + "\n"
     taken = 0
     while standard_streams.tell(line):
@@ -222,7 +223,7 @@ def test_reader_that_stands_still_holds_nobody_up(descriptor):
     assert os.read(descriptor, 1 << 20) == b"y" * 9000
 
 
-def test_reader_that_is_gone_and_a_full_disk_are_no_errors(descriptor, monkeypatch):
+def test_closed_pipe_and_full_disk_raise_no_errors(descriptor, monkeypatch):
     os.close(descriptor)
     assert not standard_streams.tell("x\n")
     with open("/dev/full", "wb", buffering=0) as full:

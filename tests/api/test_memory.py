@@ -1,4 +1,4 @@
-"""Where the limit of memory comes from, and what a node does as it nears the limit."""
+"""How the memory limit is determined, and what a node does as it nears the limit."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.node.cluster import run
 
 
 @pytest.mark.parametrize("text", ["2GiB", "2gb", "2G", "2Gi", "2 GB", "2048m", "2.0g", "2147483648"])
-def test_sizes_as_people_write_them(text: str) -> None:
+def test_common_size_notations_are_parsed(text: str) -> None:
     assert SETTINGS["memory_max"].number(text) == 2 * GIB
 
 
@@ -35,14 +35,14 @@ def test_the_limit_stays_within_the_system(
     assert budget_of(asked and asked * MIB).effective_limit(0) == pytest.approx(expected * MIB)
 
 
-def test_no_limit_is_promised_without_a_measure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_limit_is_set_if_memory_usage_cannot_be_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platforms, "private_bytes", lambda: None)
     assert budget_of(None) == MemoryBudget()
     with pytest.raises(InvalidRequest, match="requires Linux"):
         budget_of(GIB)
 
 
-def test_only_the_default_for_collections_falls() -> None:
+def test_only_the_default_collection_limit_is_lowered_to_fit() -> None:
     for given, expected in (({}, 100), ({"collections_bytes_max": 256 * MIB}, 256)):
         assert fit(build(given), MemoryBudget(400 * MIB)).limits.collections_bytes_max == expected * MIB
 
@@ -62,7 +62,7 @@ def test_processes_share_one_limit() -> None:
     run(scenario())
 
 
-def test_collections_leave_their_cache_unless_they_are_in_use() -> None:
+def test_cached_collections_are_evicted_unless_they_are_in_use() -> None:
     async def scenario() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, client = nodes.node("n1"), nodes.caller("n1")
@@ -114,7 +114,7 @@ def test_a_short_queue_in_use_stays_loaded_on_its_replicas(through):
     run(scenario())
 
 
-def test_many_small_collections_give_way_but_one_behind_tombstones_stays(monkeypatch):
+def test_small_collections_are_evicted_but_one_behind_many_tombstones_stays(monkeypatch):
     monkeypatch.setattr("sadik.storage.maintenance._LARGE_RECORDS", 1000)
 
     async def scenario():

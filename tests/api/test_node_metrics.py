@@ -11,23 +11,23 @@ from tests.api.node_reports import scraped
 from tests.node.cluster import Cluster, run
 
 
-def test_storage_is_that_of_the_node() -> None:
+def test_storage_metrics_follow_a_write() -> None:
     async def scenario() -> None:
         async with Cluster(1, engine="log") as nodes:
             before = scraped(nodes)
             assert (await nodes.set("n1", b"k", bytes(1000))).ok
-            found = scraped(nodes)
-            assert found["sadik_storage_keys",] == before["sadik_storage_keys",] + 1
-            assert found["sadik_storage_live_bytes",] > before["sadik_storage_live_bytes",] + 1000
-            assert found["sadik_storage_writable",] == found["sadik_ready",] == 1
-            assert found["sadik_buckets",] == 1
-            assert any(name[0] == "sadik_job_steps_total" for name in found)
+            after = scraped(nodes)
+            assert after["sadik_storage_keys",] == before["sadik_storage_keys",] + 1
+            assert after["sadik_storage_live_bytes",] > before["sadik_storage_live_bytes",] + 1000
+            assert after["sadik_storage_writable",] == after["sadik_ready",] == 1
+            assert after["sadik_buckets",] == 1
+            assert any(name[0] == "sadik_job_steps_total" for name in after)
 
     run(scenario())
 
 
-def test_failed_sync_is_counted_and_writes_end() -> None:
-    """The alert for it asks these two."""
+def test_failed_sync_is_counted_and_makes_the_node_read_only() -> None:
+    """The alert for it queries these two metrics."""
 
     async def scenario() -> None:
         async with Cluster(1, engine="log", storage={"sync": "always"}) as nodes:

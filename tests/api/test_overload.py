@@ -22,14 +22,14 @@ def _with_http(monkeypatch):
     monkeypatch.setattr(testbed, "SimCluster", partial(testbed.SimCluster, with_http=True))
 
 
-def play(story, slowness=1):
+def play(scenario, slowness=1):
     async def slowed(bed):
         node, _ = await coordinator_and_peer(bed)
         for processor in bed.processors.values():
             processor.slowness = slowness
         for member in bed.nodes:
             member.node.load._usage = partial(usage_of, bed.processors[member.name])
-        await story(bed, node)
+        await scenario(bed, node)
 
     testbed.measure(slowed, testbed.steady(nodes=3, partitions=8), costs=MEASURED)
 
@@ -102,9 +102,9 @@ def test_clients_that_time_out_get_most_of_the_capacity_and_the_cluster_recovers
             return asyncio.gather(*attempts)
 
         phases = [(factor, 4), (factor, 5), (1 / 3, 1), (1 / 3, 1)]
-        _, burst, _, calm = [await offer(share * capacity, seconds) for share, seconds in phases]
+        _, burst, _, after_burst = [await offer(share * capacity, seconds) for share, seconds in phases]
         assert (await burst).count("ok") > 0.6 * 5 * capacity
-        assert set(await calm) == {"ok"}
+        assert set(await after_burst) == {"ok"}
 
     play(scenario, slowness=15)
 

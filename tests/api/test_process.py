@@ -1,4 +1,4 @@
-"""A process that cannot start gives everything back before it says so."""
+"""A process that fails to start releases all its resources before it reports the failure."""
 
 from __future__ import annotations
 
@@ -40,18 +40,17 @@ def workers() -> int:
 
 
 def test_start_that_fails_leaves_no_thread_and_no_lock(tmp_path, monkeypatch) -> None:
-    """Cause: the thread for syncs is there before the node, and a node that could not be opened left it
-    behind. Cure: what was begun is ended in reverse, from the first step on.
-    """
+    """Regression: the fsync thread starts before the node is opened, and leaked if the open failed. Now every
+    started step is undone in reverse order, including the first."""
     before = workers()
 
-    async def free(config: NodeConfig) -> None:
-        """Finds every port free, though one is taken."""
+    async def skip_port_check(config: NodeConfig) -> None:
+        """Report every port as free, although one is taken."""
 
-    monkeypatch.setattr(process, "try_ports", free)
+    monkeypatch.setattr(process, "try_ports", skip_port_check)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         config = configuration(str(tmp_path / "data"), taken.getsockname()[1])
-        # Twice: the first start has given the directory back.
+        # Twice, to show that the first start released the directory lock.
         for _ in range(2):
             with pytest.raises(OSError, match="in use"):
                 asyncio.run(process.serve(config))
@@ -72,7 +71,7 @@ def test_directory_in_use_leaves_no_thread(tmp_path, monkeypatch) -> None:
 
 
 def test_port_in_use_leaves_no_cluster_behind(tmp_path) -> None:
-    """The next start, with a seed node, would go on alone with the one that was founded here."""
+    """Otherwise the next start would ignore its seed node, and run alone in the cluster founded here."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         config = configuration(str(tmp_path / "data"), taken.getsockname()[1])
         with pytest.raises(OSError, match="in use"):
@@ -80,7 +79,7 @@ def test_port_in_use_leaves_no_cluster_behind(tmp_path) -> None:
     assert not (tmp_path / "data").exists()
 
 
-def test_signals_stop_a_node_in_order_or_not_at_all(tmp_path, caplog: pytest.LogCaptureFixture) -> None:
+def test_signals_are_ignored_or_stop_the_node_gracefully(tmp_path, caplog: pytest.LogCaptureFixture) -> None:
     """By default, each of these ends a process at once, without a sync. SIGHUP comes from log rotation."""
     caplog.set_level("INFO")
 
@@ -90,13 +89,13 @@ def test_signals_stop_a_node_in_order_or_not_at_all(tmp_path, caplog: pytest.Log
             signal.raise_signal(signal.Signals[name])
 
     assert asyncio.run(process.serve(configuration(str(tmp_path / "data")), send)) == 0
-    told = [record.getMessage() for record in caplog.records if record.name == "sadik.process"]
-    words = [line.removeprefix("ignoring ").split()[0].rstrip(";") for line in told]
+    messages = [record.getMessage() for record in caplog.records if record.name == "sadik.process"]
+    words = [line.removeprefix("ignoring ").split()[0].rstrip(";") for line in messages]
     assert " ".join(words) == "SIGHUP SIGUSR1 SIGUSR2 SIGHUP stopping stopped"
 
 
 def test_probes_need_no_certificate_where_clients_do(tmp_path) -> None:
-    """They have an address of their own, at which nobody learns more."""
+    """Probes have an address of their own, which serves nothing else."""
     authority = Authority(tmp_path)
     files = authority.issue()
     config = dataclasses.replace(
@@ -104,13 +103,13 @@ def test_probes_need_no_certificate_where_clients_do(tmp_path) -> None:
         http=HttpConfig(listen=Address("127.0.0.1", 0), probe=Address("127.0.0.1", 0)),
         tls=TlsConfig(cert=files.cert, key=files.key, ca=authority.files.cert, clients="require"),
     )
-    found: dict[str, bytes] = {}
+    statuses: dict[str, bytes] = {}
 
     async def ask(address: Address) -> None:
         for path in ("/health", "/ready", "/v1/status"):
             reader, writer = await asyncio.open_connection(*address)
             writer.write(f"GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
-            found[path] = (await reader.read()).split()[1]
+            statuses[path] = (await reader.read()).split()[1]
             writer.close()
         signal.raise_signal(signal.SIGTERM)
 
@@ -123,7 +122,7 @@ def test_probes_need_no_certificate_where_clients_do(tmp_path) -> None:
     registries: list[Registry] = []
     assert asyncio.run(process.serve(config, on_ready)) == 0
     assert registries[0].prometheus.get_sample_value("sadik_http_connections_refused_total") == 0
-    assert found == {"/health": b"200", "/ready": b"200", "/v1/status": b"404"}
+    assert statuses == {"/health": b"200", "/ready": b"200", "/v1/status": b"404"}
 
 
 @pytest.mark.parametrize(
@@ -157,10 +156,8 @@ def test_node_whose_seeds_are_all_itself_founds_a_cluster(tmp_path, seeds) -> No
 @pytest.mark.parametrize(
     ("resp", "warns"), [("127.0.0.1", False), ("localhost", False), ("0.0.0.0", True), ("db1", True)]
 )
-def test_node_in_the_open_warns_that_nothing_is_encrypted(
-    caplog: pytest.LogCaptureFixture, resp: str, warns: bool
-) -> None:
-    """It starts with a secret, which anybody on the way can read."""
+def test_exposed_node_warns_that_tls_is_off(caplog: pytest.LogCaptureFixture, resp: str, warns: bool) -> None:
+    """It has a secret, which an eavesdropper could read."""
     config = dataclasses.replace(
         configuration("data"), secret=bytes(16), resp=RespConfig(listen=Address(resp, 7379))
     )
@@ -168,8 +165,8 @@ def test_node_in_the_open_warns_that_nothing_is_encrypted(
     assert ("TLS is off, and other machines can reach" in caplog.text) == warns
 
 
-def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.LogCaptureFixture) -> None:
-    """Its disk may only not be mounted: then the others would fill the system's disk without a word."""
+def test_node_with_an_empty_directory_warns_if_it_had_data_before(caplog: pytest.LogCaptureFixture) -> None:
+    """Its disk may just not be mounted, and the other nodes would then silently fill the system disk."""
     known = Member(NodeId("n3"), 1, 1, 1, host="h", zone="z")
     warn_of_lost_directory(MemberTable([known]), NodeId("n4"), "/data")
     left = msgspec.structs.replace(known, state="left")
@@ -181,8 +178,8 @@ def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.Log
 
 
 @pytest.mark.parametrize("is_optional", [False, True])
-def test_only_a_cluster_port_that_was_asked_for_must_be_free(tmp_path, is_optional: bool) -> None:
-    """A node that started before there was such a port still starts."""
+def test_cluster_port_must_be_free_only_if_it_was_configured(tmp_path, is_optional: bool) -> None:
+    """A node that could start before this port existed can still start."""
     served = []
 
     def on_ready(serving: process.Serving) -> None:

@@ -32,7 +32,7 @@ TIMEOUT_MS = 100
 
 
 def http(method, target, body, headers=None):
-    """An HTTP request, which gives its status and body as text."""
+    """An HTTP request that returns its status and body as text."""
 
     async def request(nodes, name):
         answer = await ask(nodes, name, method, target, headers, body)
@@ -42,7 +42,7 @@ def http(method, target, body, headers=None):
 
 
 def resp(*commands, way="pipeline"):
-    """Commands on a connection of their own, which give their replies as text."""
+    """Commands on a new connection, whose replies are returned as text."""
 
     async def request(nodes, name):
         caller = nodes.caller(name)

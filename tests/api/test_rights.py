@@ -1,7 +1,7 @@
-"""Every right, tried against every command and every route: nobody changes or sees what is not theirs.
+"""Every permission against every command and route: no user can read or change another's data.
 
-The commands come from the command table, the routes from the OpenAPI document, so new ones are tried by
-themselves. What counts is the data before and after, and what an answer shows, beside the refusal.
+The commands come from the command table and the routes from the OpenAPI document, so new ones are covered
+automatically. Besides the refusal, the tests compare the data before and after, and inspect each response.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SECRET = b"the secret of the nodes"
 PASSWORD = "a good password"
 MINE, THEIRS = b"mine", b"theirs"
 HIDDEN = b"h1dden"
-"""In both buckets, and in no command: whoever sees it has read something."""
+"""Stored in both buckets and sent in no command, so a reply that contains it has read data."""
 KNOWN = b"known"
 """An element that commands name."""
 USERS = {
@@ -55,7 +55,7 @@ DUMP = (
     *((b"ZRANGE", b"zset", b"0", b"-1", b"WITHSCORES"), (b"KEYS", b"*")),
     *((b"EXPIRETIME", key) for key in KEYS),
 )
-ENDS = (
+SESSION_COMMANDS = (
     "quit",
     "reset",
     "auth",
@@ -68,16 +68,16 @@ ENDS = (
     "select",
     "client|kill",
 )
-"""They change who or where their connection is; other tests are about them."""
+"""These change the connection's user, bucket or state; other tests cover them."""
 SILENT = ("client|reply", "monitor", *(row.name for row in COMMANDS.values() if row.changes_subscriptions))
 
 
 def rows() -> Iterator[Command]:
-    """All commands, without containers alone."""
-    for one in COMMANDS.values():
-        if one.handler is not None or one.awaited is not None:
-            yield one
-        yield from one.subcommands
+    """All commands and subcommands, except pure containers."""
+    for row in COMMANDS.values():
+        if row.handler is not None or row.awaited is not None:
+            yield row
+        yield from row.subcommands
 
 
 def attempts(command: Command) -> list[list[bytes]]:
@@ -105,10 +105,15 @@ def calls_of(command: Command) -> Iterator[list[bytes]]:
 async def serving() -> AsyncIterator[World]:
     """A node with the users, and the same keys in both buckets."""
     async with running(configuration(secret=SECRET)) as world:
-        kept = await world.server.logins.hash_password(PASSWORD.encode())
+        password_hash = await world.server.logins.hash_password(PASSWORD.encode())
         for account in USERS.values():
             world.node.users.put(
-                Account(**{**{f: getattr(account, f) for f in account.__struct_fields__}, "password": kept})
+                Account(
+                    **{
+                        **{f: getattr(account, f) for f in account.__struct_fields__},
+                        "password": password_hash,
+                    }
+                )
             )
         await fill(world)
         yield world
@@ -137,32 +142,32 @@ async def log_in(world: World, name: str, bucket: bytes) -> Client:
 
 
 async def ask(client: Client, calls: list[list[bytes]], way: str = "alone") -> list[bytes]:
-    """The reply to each call; to a script the one that only reads."""
+    """The reply to each call; for scripts, the reply to the read-only variant."""
     script = b"return redis.call(unpack(ARGV))"
     sent = {
         "alone": lambda call: [call],
         "queued": lambda call: [[b"MULTI"], call, [b"EXEC"]],
         "scripted": lambda call: [[b"EVAL", script, b"0", *call], [b"EVAL_RO", script, b"0", *call]],
     }[way]
-    words = [command(*one) for call in calls for one in sent(call)]
+    words = [command(*request) for call in calls for request in sent(call)]
     before = len(client.replies())
     client.send(b"".join(words))
-    found = (await client.wait(before + len(words)))[before:]
-    each = len(words) // len(calls)
-    return found[each - 1 :: each]
+    replies = (await client.wait(before + len(words)))[before:]
+    per_call = len(words) // len(calls)
+    return replies[per_call - 1 :: per_call]
 
 
 async def dump(world: World) -> list[bytes]:
     """All that is in both buckets."""
-    found = []
+    replies = []
     for bucket in (MINE, THEIRS):
         client = await operator(world, bucket)
-        found += [await client.call(*command) for command in DUMP]
-    return found
+        replies += [await client.call(*command) for command in DUMP]
+    return replies
 
 
 def level_of(user: str, bucket: bytes) -> Level:
-    """What the test expects, by the words of the grants alone."""
+    """The expected level, derived by hand from the grants."""
     if user == "auditor":
         return Level.READ
     levels = {"nobody": Level.NONE, "reader": Level.READ, "writer": Level.WRITE, "admin": Level.ADMIN}
@@ -190,7 +195,7 @@ def test_no_command_shows_or_changes_what_its_user_may_not(name: str, way: str) 
                 before = await dump(world)
                 client = await log_in(world, name, bucket)
                 for row in rows():
-                    if row.name in ENDS or row.name in SILENT or row.group == "cluster":
+                    if row.name in SESSION_COMMANDS or row.name in SILENT or row.group == "cluster":
                         continue
                     calls = attempts(row)
                     for call, reply in zip(calls, await ask(client, calls, way), strict=True):
@@ -204,8 +209,8 @@ def test_no_command_shows_or_changes_what_its_user_may_not(name: str, way: str) 
 
 
 @pytest.mark.parametrize("name", USERS)
-def test_each_command_asks_for_the_right_it_declares(name: str) -> None:
-    """With the right it runs, whatever comes of it; without, it is refused by name."""
+def test_each_command_requires_the_permission_it_declares(name: str) -> None:
+    """With the permission it runs, whatever its result; without, it is refused with NOPERM."""
 
     async def scenario() -> None:
         async with serving() as world:
@@ -213,7 +218,7 @@ def test_each_command_asks_for_the_right_it_declares(name: str) -> None:
             user = USERS[name].user()
             for row in rows():
                 # Another port has the commands of Redis Cluster.
-                if row.name in ENDS or row.name in SILENT or row.group == "cluster":
+                if row.name in SESSION_COMMANDS or row.name in SILENT or row.group == "cluster":
                     continue
                 may = expected(user, row.right, MINE)
                 calls = attempts(row)
@@ -227,8 +232,8 @@ def test_each_command_asks_for_the_right_it_declares(name: str) -> None:
     asyncio.run(scenario())
 
 
-def test_scripts_learn_what_their_user_may_do() -> None:
-    """``redis.acl_check_cmd`` tells it by the right that a command asks for."""
+def test_scripts_can_query_their_users_permissions() -> None:
+    """``redis.acl_check_cmd`` answers by the permission that a command requires."""
     pytest.importorskip("lupa.lua51")
     script = b"local may = redis.acl_check_cmd return {may('get', 'k'), may('SET'), may('config', 'set')}"
 
@@ -237,24 +242,26 @@ def test_scripts_learn_what_their_user_may_do() -> None:
             reader, writer = await log_in(world, "reader", MINE), await log_in(world, "writer", MINE)
             assert await reader.call(b"EVAL_RO", script, b"0") == b"*3\r\n:1\r\n$-1\r\n$-1\r\n"
             assert await writer.call(b"EVAL", script, b"0") == b"*3\r\n:1\r\n:1\r\n$-1\r\n"
-            everybody = await operator(world, MINE)
-            assert await everybody.call(b"EVAL", script, b"0") == b"*3\r\n:1\r\n:1\r\n:1\r\n"
+            superuser = await operator(world, MINE)
+            assert await superuser.call(b"EVAL", script, b"0") == b"*3\r\n:1\r\n:1\r\n:1\r\n"
 
     asyncio.run(scenario())
 
 
-def expected(user: User, right: Permission, bucket: bytes) -> bool:
-    """The same said once more, without the code that decides."""
-    if right in (Permission.PUBLIC, Permission.AUTHENTICATED):
+def expected(user: User, permission: Permission, bucket: bytes) -> bool:
+    """The expected decision, restated independently of the product's permission check."""
+    if permission in (Permission.PUBLIC, Permission.AUTHENTICATED):
         return True
-    if right in (Permission.READ_ALL, Permission.WRITE_ALL, Permission.OPERATE):
-        return right is Permission.READ_ALL and user.name == "auditor"
-    need = {Permission.READ: Level.READ, Permission.WRITE: Level.WRITE, Permission.ADMIN: Level.ADMIN}[right]
+    if permission in (Permission.READ_ALL, Permission.WRITE_ALL, Permission.OPERATE):
+        return permission is Permission.READ_ALL and user.name == "auditor"
+    need = {Permission.READ: Level.READ, Permission.WRITE: Level.WRITE, Permission.ADMIN: Level.ADMIN}[
+        permission
+    ]
     return level_of(user.name, bucket) >= need
 
 
-def test_rights_are_not_weaker_than_what_commands_do() -> None:
-    """What a command is told to do to data, by the flags that clients see, is the least that it asks for."""
+def test_permissions_are_at_least_as_strict_as_the_command_flags() -> None:
+    """A command requires at least the permission that its client-visible flags imply."""
     for row in rows():
         if "admin" in row.flags:
             assert row.right is Permission.OPERATE, row.name
@@ -284,11 +291,11 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
             )
             port = (await server.start()).port
             before, users = await dump(world), world.node.users.export()
-            token, kept = world.server.logins.generate_token()
+            token, token_hash = world.server.logins.generate_token()
             if name != "stranger":
                 account = world.node.users.account(name)
                 assert account is not None
-                world.node.users.put(replace(account, token=kept))
+                world.node.users.put(replace(account, token=token_hash))
                 users = world.node.users.export()
             headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
             for path, item in paths.items():
@@ -304,13 +311,13 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
                             body = b"{}" if method in ("POST", "PUT") else None
                             answer = await client.request(method, target, headers, body)
                             await client.close()
-                            right = route.methods[method]
-                            if right is Permission.PUBLIC:
+                            permission = route.methods[method]
+                            if permission is Permission.PUBLIC:
                                 assert answer.status < 400 or answer.status == 503
                             elif name == "stranger":
                                 assert answer.status == 401, (method, target)
                             else:
-                                may = expected(User(name, ()), right, bucket)
+                                may = expected(User(name, ()), permission, bucket)
                                 assert (answer.status == 403) == (not may), (method, target, answer.status)
                                 if level_of(name, bucket) < Level.READ:
                                     assert HIDDEN not in answer.body
@@ -330,9 +337,9 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
         async with serving() as world:
             node, logins = world.node, world.server.logins
             await world.server.executor.execute(Session.of_node(spare, 3), [[b"SET", b"string", HIDDEN]])
-            token, kept = logins.generate_token()
+            token, token_hash = logins.generate_token()
             node.users.put(
-                replace(node.users.account("admin"), admin=(b"s*", spare), write=(b"*",), token=kept)
+                replace(node.users.account("admin"), admin=(b"s*", spare), write=(b"*",), token=token_hash)
             )
 
             client = await log_in(world, "admin", b"shop")
@@ -364,7 +371,7 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
                 await http.close()
                 return answer
 
-            for route in [one for one in Route if "{bucket}" in one.template]:
+            for route in [candidate for candidate in Route if "{bucket}" in candidate.template]:
                 for method in route.methods.keys() - {"HEAD"}:
                     is_allowed = (method, route) in (("GET", Route.LINES), ("DELETE", Route.BUCKET))
                     assert (await request(method, route, token)).status == (403 if is_allowed else 400)

@@ -1,4 +1,4 @@
-"""The spare bucket of a conversion has the keys of another bucket, so no grant and no name reaches it."""
+"""The spare bucket of a conversion holds another bucket's keys, so no grant or name may reach it."""
 
 from __future__ import annotations
 
@@ -18,10 +18,12 @@ SPARE = spare_of(b"theirs")
 @pytest.mark.parametrize("pattern", [b"s*", b"sadik.spare.*", SPARE, b"*"])
 def test_no_grant_covers_a_spare_bucket(pattern):
     user = User("tenant", [(pattern, Level.ADMIN)])
-    assert not any(user.may(right, SPARE) for right in (Permission.READ, Permission.WRITE, Permission.ADMIN))
+    assert not any(
+        user.may(permission, SPARE) for permission in (Permission.READ, Permission.WRITE, Permission.ADMIN)
+    )
 
 
-def test_a_conversion_shows_nothing_of_its_copy():
+def test_conversion_copy_is_invisible_to_subscribers_and_monitors():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.pass_messages()

@@ -1,4 +1,4 @@
-"""A trace: its lines, its three limits, and a tracer that leaves nothing behind."""
+"""Traces: their lines, their three limits, and the tracer's cleanup."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def trace_of(clock: HandClock | None = None, salt: str = SALT, **limits: int) ->
     )
 
 
-def test_a_line_has_a_hash_in_the_place_of_its_key() -> None:
+def test_line_has_a_hash_instead_of_its_key() -> None:
     trace = trace_of()
     trace.note([TracedRequest(NOW_NS + 1_500_000, "7", b"0", b"secret key", "set", 5, 60)])
     cells = dict(zip(HEADER.decode().strip().split(","), trace.piece(0)["lines"].split(","), strict=True))
@@ -43,7 +43,7 @@ def test_hashes_are_equal_only_for_the_same_salt_bucket_and_key() -> None:
 
     others = [("cd" * 16, b"a", b"bc"), (SALT, b"ab", b"c"), (SALT, b"b", b"bc"), (SALT, b"a", b"bd")]
     assert hashed(SALT, b"a", b"bc") == hashed(SALT, b"a", b"bc")
-    assert hashed(SALT, b"a", b"bc") not in [hashed(*one) for one in others]
+    assert hashed(SALT, b"a", b"bc") not in [hashed(*other) for other in others]
 
 
 def test_a_request_from_before_the_trace_is_left_out() -> None:
@@ -52,7 +52,7 @@ def test_a_request_from_before_the_trace_is_left_out() -> None:
     assert trace.piece(0)["lines"].count("\n") == 1
 
 
-def test_the_limit_of_bytes_ends_an_endless_command_after_a_whole_line() -> None:
+def test_byte_limit_ends_an_endless_command_at_a_line_boundary() -> None:
     trace = trace_of(bytes_max=1000)
     trace.note(GET for _ in count())
     piece = trace.piece(0)
@@ -60,7 +60,7 @@ def test_the_limit_of_bytes_ends_an_endless_command_after_a_whole_line() -> None
     assert 1000 - 60 < piece["bytes"] == len(piece["lines"]) <= 1000
 
 
-def test_the_limit_of_processor_time_counts_only_the_work_on_lines() -> None:
+def test_cpu_time_limit_counts_only_the_work_on_lines() -> None:
     clock = HandClock(EPOCH_MS)
     trace = trace_of(clock, processor_ms_max=10)
 
@@ -97,8 +97,8 @@ def test_lines_come_in_pieces_and_are_dropped_when_read(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("end", ["time", "bytes", "nobody reads", "drop", "stop"])
-def test_every_end_takes_the_taps_out(end: str) -> None:
-    """The story runs in virtual time."""
+def test_taps_are_removed_however_the_trace_ends(end: str) -> None:
+    """The scenario runs in virtual time."""
     notes: list[Note] = []
 
     @contextmanager

@@ -1,5 +1,4 @@
-"""Replies of commands on collections, compared with those of a real Redis: sequences run on one node and on
-both."""
+"""Helpers that run commands on collections against Sadik and a real Redis, and compare the replies."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ def words(line: str) -> list[bytes]:
 
 
 def replies(commands: Sequence[Sequence[bytes]], nodes: int = 1) -> list[bytes]:
-    """What a new cluster answers to one client that sends all at once."""
+    """The replies of a new cluster to one client that sends all commands as a pipeline."""
 
     async def scenario() -> list[bytes]:
         async with Cluster(nodes) as cluster:
@@ -37,18 +36,18 @@ def replies(commands: Sequence[Sequence[bytes]], nodes: int = 1) -> list[bytes]:
 
 
 def expected(redis: Redis, commands: Sequence[Sequence[bytes]]) -> list[bytes]:
-    """What Redis answers, from an empty store on."""
+    """The replies of Redis, starting from an empty store."""
     redis.pipeline([[b"FLUSHALL"], [b"HELLO", b"2"]])
     return redis.pipeline(commands)
 
 
 def flat(reply: bytes) -> list[bytes]:
-    """The lines of a reply in an order of their own: for collections without one."""
+    """The sorted lines of a reply, for comparing unordered collections."""
     return sorted(reply.split(b"\r\n"))
 
 
 def beside_redis(redis: Redis, text: str, *, resp3: bool) -> list[tuple[str, list[bytes], list[bytes]]]:
-    """Each command of a text, with the reply of Sadik and that of Redis as ``flat`` has them."""
+    """Each command of a text, with the replies of Sadik and Redis as normalised by ``flat``."""
     lines = [f"hello {2 + resp3}", *lines_of(text)]
     commands = [words(line) for line in lines]
     both = zip(lines, replies(commands), expected(redis, commands), strict=True)
@@ -86,10 +85,10 @@ def sorted_set_commands(draw: st.DrawFn) -> list[bytes]:
     return [name, key, *([draw(ELEMENTS)] if name in (b"ZSCORE", b"SET") else [])]
 
 
-async def blocked_client(one, name, line):
+async def blocked_client(cluster, name, line):
     """A new client whose command waits for its reply."""
-    client = one.connect(name)
+    client = cluster.connect(name)
     client.send(command(*words(line)))
-    await one.pass_s(0.02)
+    await cluster.pass_s(0.02)
     assert client.replies() == []
     return client

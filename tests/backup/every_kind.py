@@ -28,7 +28,7 @@ KINDS: dict[str, dict[str, Any]] = {
     "exact": {"consistent": True},
     "exact-tags": {"consistent": True, "tags": True, "slots": False},
 }
-"""Buckets and their properties. The numbered databases are born with slots."""
+"""Buckets and their properties. The numbered databases have slots by default."""
 RECORDS: dict[str, Sequence[Words]] = {
     "string": [["SET", b"\0\xff\r\n"]],
     "empty": [["SET", ""]],
@@ -51,7 +51,7 @@ RECORDS: dict[str, Sequence[Words]] = {
     "stream": [["XADD", "1-1", "f", 1], ["XADD", "2-1", "f", 2], ["XADD", "3-1", "f", 3], ["XDEL", "3-1"]],
     "group": [["XADD", "1-1", "f", 1], ["XGROUP CREATE", "g", "$"], ["XCLAIM", "g", "c", 0, "1-1", "FORCE"]],
 }
-"""The commands that make each kind of record. The key comes behind the name of each command."""
+"""The commands that create each kind of record. The key is inserted after each command's name."""
 LARGE: Sequence[Words] = [["SADD", *range(PACKET_RECORDS + 9)], ["SREM", 5]]
 READS: dict[str, Sequence[Words]] = {
     "none": [],
@@ -68,7 +68,7 @@ LATER: Sequence[Words] = [
 ]
 """Each key gets all of these writes. Most are refused for its type."""
 STATES = ("new", "prepared", "used")
-"""A bucket of the new cluster is unknown there, or has its properties already, or has got writes."""
+"""A bucket is unknown to the new cluster, already has its properties, or has received writes."""
 
 
 async def client_of(nodes: Nodes, name: str, bucket: str) -> Caller:
@@ -104,11 +104,17 @@ async def fill(nodes: Nodes, rng: random.Random, bucket: str, *, has_large: bool
     records = {**RECORDS, **({"large": LARGE} if has_large else {})}
     steps = {rng.choice(("", "{a}", "{b}")) + name: commands for name, commands in records.items()}
     for number in range(max(map(len, steps.values()))):
-        commands = [words for key, some in steps.items() for words in on(key, some[number : number + 1])]
-        assert [one for one in await rng.choice(clients).pipeline(commands) if isinstance(one, Error)] == []
+        commands = [
+            words
+            for key, key_commands in steps.items()
+            for words in on(key, key_commands[number : number + 1])
+        ]
+        assert [
+            reply for reply in await rng.choice(clients).pipeline(commands) if isinstance(reply, Error)
+        ] == []
     if is_converting:
         await give_properties(nodes, bucket)
-    # These are siblings in a plain bucket.
+    # These are siblings in an eventually consistent bucket.
     for name in nodes.names[:2]:
         headers = {"Content-Type": f"text/{name}", "X-Sadik-Meta-by": name}
         assert (await ask(nodes, name, "PUT", f"/v1/kv/{bucket}/page", headers, name.encode())).status == 204
@@ -116,22 +122,22 @@ async def fill(nodes: Nodes, rng: random.Random, bucket: str, *, has_large: bool
 
 
 async def contents(nodes: Nodes, name: str, bucket: str, keys: list[str]) -> dict[str, Any]:
-    """All that a client reads of a bucket."""
+    """Everything that a client can read from a bucket."""
     client = await client_of(nodes, name, bucket)
-    found: dict[str, Any] = {"KEYS": sorted(await client("KEYS", "*"))}
+    state: dict[str, Any] = {"KEYS": sorted(await client("KEYS", "*"))}
     types = await client.pipeline([["TYPE", key] for key in keys])
     for key, kind in zip(keys, types, strict=True):
-        found[key] = [kind, *await client.pipeline(on(key, [["PEXPIRETIME"], *READS[kind.text]]))]
+        state[key] = [kind, *await client.pipeline(on(key, [["PEXPIRETIME"], *READS[kind.text]]))]
         if kind.text in ("set", "hash"):
-            items = found[key].pop()
-            found[key] += sorted(zip(items[::2], items[1::2], strict=True) if kind.text == "hash" else items)
+            items = state[key].pop()
+            state[key] += sorted(zip(items[::2], items[1::2], strict=True) if kind.text == "hash" else items)
     page = (await ask(nodes, name, "GET", f"/v1/kv/{bucket}/page", {"Accept": "application/json"})).json()
-    found["page"] += [
+    state["page"] += [
         (sibling["content_type"], sibling["metadata"], sibling["value"]) for sibling in page["siblings"]
     ]
     properties = json.loads(await client("SADIK.BUCKET", "GET"))
-    # Each cluster chooses the partitions, and a database keeps the slots that it is born with.
-    return found | {
+    # Each cluster chooses its own partitions, and a database keeps its default slots setting.
+    return state | {
         "properties": properties | {"partition": None, **({"slots": None} if bucket == "1" else {})}
     }
 
@@ -161,7 +167,9 @@ def cluster(step: Step, size: int, seed: int) -> Iterator[Nodes]:
 def check_restore_of_every_kind(seed: int) -> None:
     """Back up a filled cluster, restore it into a new one, and compare the replies of the two."""
     rng = random.Random(seed)
-    large = rng.choice([name for name, one in KINDS.items() if ("consistent" in one) == (seed % 2 == 0)])
+    large = rng.choice(
+        [name for name, properties in KINDS.items() if ("consistent" in properties) == (seed % 2 == 0)]
+    )
     with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step:
         with cluster(step, 3, seed) as old:
             keys = {bucket: step(fill(old, rng, bucket, has_large=bucket == large)) for bucket in KINDS}
@@ -172,10 +180,10 @@ def check_restore_of_every_kind(seed: int) -> None:
         with cluster(step, (4, 1, 2, 3)[seed % 4], seed + 1) as new:
             for number, bucket in enumerate(KINDS):
                 step(prepare(new, bucket, STATES[(seed + number) % len(STATES)]))
-            ran = sadik(step, new, "restore", directory)
-            assert (ran.code, ran.err) == (0, "")
+            result = sadik(step, new, "restore", directory)
+            assert (result.code, result.err) == (0, "")
             # Each bucket has an emptied collection, which counts only at the end of a packet.
-            assert int(ran.out.split()[0]) - sum(len(one["KEYS"]) for one in before.values()) in (0, 1)
+            assert int(result.out.split()[0]) - sum(len(state["KEYS"]) for state in before.values()) in (0, 1)
             if seed % 2:
                 assert sadik(step, new, "restore", directory).code == 0
             step(new.rest())

@@ -43,7 +43,7 @@ def merged_of(disks: Iterable[SimFiles]) -> Merged:
 
 
 def exact_packets(cluster: Cluster) -> list[bytes]:
-    """The exact buckets of a backup of all nodes."""
+    """The packets of the strongly consistent buckets in a backup of all nodes."""
     return [
         packet for _, packet in merged_of(disk_of(cluster, name) for name in cluster.names).strong.packets()
     ]
@@ -67,11 +67,11 @@ def restoring_at(cluster: Cluster, name: str) -> RestoreService:
 
 
 async def restore_exact(cluster: Cluster, packets: Iterable[bytes], name: str = "n1") -> Counter[str]:
-    """The sums of the numbers that a node answers."""
+    """Restore the packets through one node, and return the sums of its counts."""
     sums: Counter[str] = Counter()
     for packet in packets:
-        told = await restoring_at(cluster, name).write_strong(packet)
-        sums.update({field: told[field] for field in ("keys", "kept", "refused")})
+        counts = await restoring_at(cluster, name).write_strong(packet)
+        sums.update({field: counts[field] for field in ("keys", "kept", "refused")})
     return sums
 
 
@@ -80,9 +80,9 @@ def digest_and_name(number: int) -> tuple[bytes, bytes]:
     return digest.digest(name), name
 
 
-def node_directory(place: Path, node: str, keys: range = range(KEYS)) -> None:
+def node_directory(path: Path, node: str, keys: range = range(KEYS)) -> None:
     """Write the data directory of a stopped node."""
-    place.mkdir(parents=True)
+    path.mkdir(parents=True)
     record = identity.new_record(
         cluster=None,
         node_id=node,
@@ -91,9 +91,9 @@ def node_directory(place: Path, node: str, keys: range = range(KEYS)) -> None:
         clock=SystemClock(),
         entropy=SystemEntropy(),
     )
-    identity.write(FILES, str(place), record)
+    identity.write(FILES, str(path), record)
     for log in LOGS:
-        engine = LogEngine.open(place / log, segment_bytes_max=1 << 14)
+        engine = LogEngine.open(path / log, segment_bytes_max=1 << 14)
         space = BucketRegistry(engine).for_write(b"b").space
         for number in keys if log == "log" else ():
             engine.put(

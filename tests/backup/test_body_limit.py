@@ -53,11 +53,11 @@ def test_value_above_the_limit_is_named_and_a_later_restore_adds_it(step, tmp_pa
     fields = [["HSET", "h", name, large if number % 10 == 5 else "v"] for number, name in enumerate(FIELDS)]
     back_up(step, backup, [["SET", "too large", large], *fields, *(["SET", name, "v"] for name in FIELDS)])
     with cluster(step, 1, 2) as new:
-        ran = sadik(step, new, "restore", backup, body_bytes_max=4096)
-        assert ran.code == 1
+        result = sadik(step, new, "restore", backup, body_bytes_max=4096)
+        assert result.code == 1
         for bucket in BUCKETS:
-            assert f"key 'too large' of bucket {bucket} needs 5," in ran.err
-        assert "a proxy's limit on request bodies; raise it (client_max_body_size in nginx)" in ran.err
+            assert f"key 'too large' of bucket {bucket} needs 5," in result.err
+        assert "a proxy's limit on request bodies; raise it (client_max_body_size in nginx)" in result.err
         assert replies(step, new, ["EXISTS", "too large", *FIELDS]) == [[40]] * 2
         assert sadik(step, new, "restore", backup).code == 0
         assert replies(step, new, ["STRLEN", "too large"], ["HLEN", "h"]) == [[5000, 40]] * 2

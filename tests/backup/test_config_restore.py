@@ -1,4 +1,4 @@
-"""A restore gives a cluster the users and settings that it has never had, and changes no others."""
+"""A restore adds the users and settings that a cluster has never had, and changes no others."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ class Site:
 
     def __call__(self, *words):
         login = ["--secret-file", str(self.secret)] if self.secret else []
-        ran = sadik(self.step, self.nodes, *map(str, words), *login)
+        result = sadik(self.step, self.nodes, *map(str, words), *login)
         self.step(self.nodes.pass_s(0.5))
-        return ran
+        return result
 
     def order(self, action, name, **fields):
         body = json.dumps({"action": action, "name": name, **fields}).encode()
@@ -95,9 +95,12 @@ def backups(site, tmp_path):
 def test_a_new_cluster_with_another_secret_gets_users_tokens_and_settings(site, backups, caplog):
     monday, tuesday, token = backups
     with site(4, 2) as new, caplog.at_level(logging.INFO, "sadik.audit"):
-        ran = new("restore", tuesday)
-        assert (ran.code, ran.err) == (0, "")
-        assert ran.out.splitlines()[1:] == ["users prometheus, shop restored", f"setting {EVENTS} restored"]
+        result = new("restore", tuesday)
+        assert (result.code, result.err) == (0, "")
+        assert result.out.splitlines()[1:] == [
+            "users prometheus, shop restored",
+            f"setting {EVENTS} restored",
+        ]
         assert (new.users, new.last.settings.get(EVENTS)) == (["prometheus", "shop"], "xE")
         assert new.step(new.nodes.server("n4").logins.log_in(b"shop", b"long password", "")).name == "shop"
         requests = (("PUT", "/v1/kv/0/k"), ("PUT", "/v1/kv/1/k"), ("POST", "/v1/restore/config"))
@@ -110,19 +113,22 @@ def test_a_new_cluster_with_another_secret_gets_users_tokens_and_settings(site, 
 
 
 def test_the_clusters_own_backup_undoes_no_change_of_users_or_settings(site, tmp_path):
-    with site(2, 1) as one:
-        token = one.order("add", "shop", write=["0"], new_token=True)["token"]
-        one.step(one.last.settings.change(EVENTS, "xE"))
+    with site(2, 1) as cluster:
+        token = cluster.order("add", "shop", write=["0"], new_token=True)["token"]
+        cluster.step(cluster.last.settings.change(EVENTS, "xE"))
         backup = tmp_path / "monday"
-        assert one("backup", backup).code == 0
-        one.order("set", "shop", write=[], new_token=True)
-        one.step(one.last.settings.change(EVENTS, ""))
-        ran = one("restore", backup, "--users")
-        assert ("user shop unchanged" in ran.err, f"setting {EVENTS} unchanged" in ran.err) == (True, True)
-        assert (one.status(token, "GET", "/v1/status"), one.last.settings.get(EVENTS)) == (401, "")
-        one.order("remove", "shop")
-        assert "user shop left out: removed" in one("restore", backup, "--users", "--all").err
-        assert one.users == []
+        assert cluster("backup", backup).code == 0
+        cluster.order("set", "shop", write=[], new_token=True)
+        cluster.step(cluster.last.settings.change(EVENTS, ""))
+        result = cluster("restore", backup, "--users")
+        assert ("user shop unchanged" in result.err, f"setting {EVENTS} unchanged" in result.err) == (
+            True,
+            True,
+        )
+        assert (cluster.status(token, "GET", "/v1/status"), cluster.last.settings.get(EVENTS)) == (401, "")
+        cluster.order("remove", "shop")
+        assert "user shop left out: removed" in cluster("restore", backup, "--users", "--all").err
+        assert cluster.users == []
 
 
 def test_users_that_are_left_out_are_named_with_the_remedy(site, backups):
@@ -136,9 +142,9 @@ def test_users_that_are_left_out_are_named_with_the_remedy(site, backups):
         assert "left out: --no-users" in new("restore", tuesday, "--no-users").err
         new.order("add", "shop", read=["1"])
         before = new.last.users.account("shop")
-        ran = new("restore", tuesday)
-        assert "user prometheus left out: the cluster already has users. Use --users" in ran.err
-        assert (ran.code, new.users) == (0, ["shop"])
+        result = new("restore", tuesday)
+        assert "user prometheus left out: the cluster already has users. Use --users" in result.err
+        assert (result.code, new.users) == (0, ["shop"])
         assert "user shop unchanged" in new("restore", tuesday, "--users").err
         assert (new.users, new.last.users.account("shop")) == (["prometheus", "shop"], before)
 
@@ -152,7 +158,7 @@ def test_an_interrupted_restore_continues_and_loses_to_unseen_changes(site, back
             raise StorageFull("the disk is full")
         return put(users, account)
 
-    async def hear_of_removal(users):
+    async def merge_removal(users):
         """A node that was cut off has added and removed this user, at any time."""
         users.merge(msgspec.msgpack.encode([Account("shop", 1, removed=True)]))
 
@@ -160,5 +166,5 @@ def test_an_interrupted_restore_continues_and_loses_to_unseen_changes(site, back
         with patch.object(UserRegistry, "put", full_at_shop):
             assert (new("restore", monday).code, new.users) == (1, ["left", "prometheus"])
         assert (new("restore", monday).code, new.users) == (0, ["left", "prometheus", "shop"])
-        new.step(hear_of_removal(new.last.users))
+        new.step(merge_removal(new.last.users))
         assert new.users == ["left", "prometheus"]

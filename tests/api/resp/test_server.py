@@ -1,4 +1,4 @@
-"""The RESP server over a real engine: order of replies, errors in their places, limits of a turn, syncs."""
+"""The RESP server on a real engine: order of replies and errors, per-turn limits, and fsync."""
 
 from __future__ import annotations
 
@@ -54,11 +54,10 @@ def is_error(reply: bytes, word: bytes) -> bool:
 def test_every_client_is_answered_as_if_it_were_alone(
     conversations: list[list[tuple[bytes, ...]]], seed: int, sync: str
 ) -> None:
-    """Whatever arrives together, cut wherever, and whatever the batch and pipeline limits are: each client's
-    replies are those of its own commands in order.
-    """
+    """However the input is interleaved and split, and whatever the batch and pipeline limits are, each client
+    gets the replies to its own commands in order."""
     rng = random.Random(seed)
-    # The least the options allow for bytes is more than these tests send, so counts do the cutting.
+    # The smallest allowed byte limits exceed what these tests send, so the count limits split the batches.
     config = configuration(
         resp={
             "batch_operations_max": rng.choice((1, 3, 64)),
@@ -89,7 +88,7 @@ def test_every_client_is_answered_as_if_it_were_alone(
     asyncio.run(scenario())
 
 
-def test_writes_and_reads_of_one_key_in_one_pipeline_take_turns() -> None:
+def test_writes_and_reads_of_one_key_in_one_pipeline_run_in_order() -> None:
     """A later operation sees an earlier one's result although both are one batch."""
 
     async def scenario() -> None:
@@ -127,7 +126,7 @@ def test_thousand_connections_of_one_turn_get_their_own_replies() -> None:
     asyncio.run(scenario())
 
 
-def test_select_inside_exec_holds_for_what_comes_after() -> None:
+def test_select_inside_exec_applies_to_later_commands() -> None:
     """Inside EXEC and after it, keys are those of the bucket that was selected."""
 
     async def scenario() -> None:
@@ -186,9 +185,8 @@ def test_flush_in_a_pipeline_hides_what_came_before_and_nothing_after() -> None:
 def test_slow_reader_on_a_real_socket_gets_every_byte_in_order(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    """Small replies go straight to the socket, large ones and what it has no room for through the transport:
-    none may overtake another.
-    """
+    """Small replies are written straight to the socket; large ones, and those that do not fit in its buffer,
+    go through the transport. None may overtake another."""
 
     async def scenario() -> None:
         rng, model = random.Random(7), ReplyModel()
@@ -226,12 +224,12 @@ def test_slow_reader_on_a_real_socket_gets_every_byte_in_order(
         runner.run(scenario())
 
 
-# Replies that are not sent, and ends of connections.
+# Suppressed replies, and closing connections.
 
 
 @pytest.mark.parametrize("switch", [b"OFF", b"SKIP"])
 def test_subscribers_get_messages_while_replies_are_off(switch: bytes) -> None:
-    """Confirmations, too, as they are messages. Errors and all other replies are not sent."""
+    """Confirmations are sent too, because they are messages. Errors and all other replies are not."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -250,7 +248,7 @@ def test_subscribers_get_messages_while_replies_are_off(switch: bytes) -> None:
 
 
 def test_client_reply_off_and_skip_silence_errors_too() -> None:
-    """A client that counts on silence would take any stray reply for the answer to its next command."""
+    """A client that expects silence would mistake a stray reply for that of its next command."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -281,7 +279,7 @@ def test_client_reply_off_and_skip_silence_errors_too() -> None:
 
 
 def test_skip_before_exec_silences_exec_as_a_whole() -> None:
-    """A skip is for one reply; half an array would be worse than none."""
+    """A skip applies to one whole reply; half an array would corrupt the stream."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -296,7 +294,7 @@ def test_skip_before_exec_silences_exec_as_a_whole() -> None:
 
 
 def test_quit_drops_what_comes_after_it() -> None:
-    """QUIT answers, closes, and nothing behind it runs."""
+    """QUIT replies and closes; no later command runs."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -317,7 +315,7 @@ def test_quit_drops_what_comes_after_it() -> None:
 
 @pytest.mark.parametrize("sync", ["always", "interval"])
 def test_half_closed_client_gets_every_reply(sync: str) -> None:
-    """`printf ... | nc` ends its input at once and reads on; so does a client that shuts down in order."""
+    """`printf ... | nc` ends its input at once and keeps reading; so does a client that closes gracefully."""
 
     async def scenario() -> None:
         async with running(configuration(storage={"sync": sync})) as world:
@@ -340,8 +338,8 @@ def test_half_closed_client_gets_every_reply(sync: str) -> None:
 
 
 @pytest.mark.parametrize("sync", ["always", "interval"])
-def test_protocol_error_answers_what_came_before_it(sync: str) -> None:
-    """Good commands in front of nonsense count; the error is the last reply, then the connection ends."""
+def test_commands_before_a_protocol_error_are_answered(sync: str) -> None:
+    """The error is the last reply, and then the connection closes."""
 
     async def scenario() -> None:
         async with running(configuration(storage={"sync": sync})) as world:
@@ -367,9 +365,8 @@ def test_protocol_error_answers_what_came_before_it(sync: str) -> None:
 
 
 def test_reads_of_one_big_value_do_not_multiply_it_in_memory() -> None:
-    """One SET of a megabyte and 2000 GETs of it arrive in one turn: 2 GB of replies. What a client that does
-    not read can make the node hold is a few batches, and it gets everything once it reads.
-    """
+    """One SET of a megabyte and 2000 GETs of it arrive in one turn: 2 GB of replies. For a client that does
+    not read, the node buffers only a few batches, and the client gets everything once it reads."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -386,22 +383,21 @@ def test_reads_of_one_big_value_do_not_multiply_it_in_memory() -> None:
             for _ in range(10_000):
                 client.transport.take()
                 taken += client.transport.received[:64]
-                whole = len(client.transport.received)
+                received_now = len(client.transport.received)
                 client.transport.received.clear()
-                if whole and client.transport.unsent_max >= 40 * MIB:
+                if received_now and client.transport.unsent_max >= 40 * MIB:
                     raise AssertionError("more is held than a batch")
                 await asyncio.sleep(0)
-                story_bytes[0] += whole
-            assert story_bytes[0] == len(OK) + 2000 * len(bulk(value)) + len(bulk(b"x"))
+                received_bytes[0] += received_now
+            assert received_bytes[0] == len(OK) + 2000 * len(bulk(value)) + len(bulk(b"x"))
 
-    story_bytes = [0]
+    received_bytes = [0]
     asyncio.run(scenario())
 
 
 def test_client_that_stops_reading_keeps_its_order() -> None:
-    """Operations of a batch that was cut are run later as commands: before what the client sent after them,
-    and with the values of their place.
-    """
+    """Operations left over from a truncated batch run later as commands: before the client's later input, and
+    seeing the values at their position in the pipeline."""
 
     async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 256 * MIB, "output_soft_bytes_max": 256 * MIB})
@@ -436,8 +432,8 @@ def test_client_that_stops_reading_keeps_its_order() -> None:
     asyncio.run(scenario())
 
 
-def test_mget_of_one_key_named_often_is_refused_before_it_is_built() -> None:
-    """The reply to 40 bytes a name can be a megabyte a name."""
+def test_mget_that_repeats_a_large_key_is_refused_before_its_reply_is_built() -> None:
+    """Each key costs 40 bytes in the request, but can cost a megabyte in the reply."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -451,9 +447,8 @@ def test_mget_of_one_key_named_often_is_refused_before_it_is_built() -> None:
 
 @pytest.mark.parametrize("is_one_step", [True, False])
 def test_exec_stops_running_when_its_replies_are_too_long(is_one_step: bool) -> None:
-    """EXEC answers with one array, which is in memory whole. One step is refused as a whole. Of any other
-    EXEC the rest is refused, one by one.
-    """
+    """EXEC replies with one array, which is in memory as a whole. An atomic EXEC is refused entirely; in any
+    other EXEC each remaining command is refused."""
 
     async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 20 * MIB, "output_soft_bytes_max": 20 * MIB})
@@ -480,11 +475,10 @@ def test_exec_stops_running_when_its_replies_are_too_long(is_one_step: bool) -> 
 
 
 @pytest.mark.parametrize("batched", [True, False])
-def test_short_commands_that_make_long_values_are_not_stored_together(batched: bool) -> None:
-    """A few bytes of SETRANGE make a value of 16 MiB, and thousands of them fit into one EXEC or one turn:
-    all of these values would be in memory at once. Whoever names such a new value often is refused, as if it
-    had been there before.
-    """
+def test_short_commands_that_create_large_values_are_not_committed_together(batched: bool) -> None:
+    """A few bytes of SETRANGE create a value of 16 MiB, and thousands of them fit into one EXEC or one turn,
+    so all these values would be in memory at once. An MGET that repeats such a new key is refused, just as if
+    the value had been stored before."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -502,9 +496,16 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
             grown = b":%d\r\n" % (3 * MIB + 1)
             if batched:
                 client = world.connect()
-                often = command(b"MGET", *[b"k0"] * 100)
+                repeated_mget = command(b"MGET", *[b"k0"] * 100)
                 edits = command(b"APPEND", b"k1", b"y") + command(b"STRLEN", b"k1")
-                client.send(command(b"MULTI") + often + b"".join(grow) + often + edits + command(b"EXEC"))
+                client.send(
+                    command(b"MULTI")
+                    + repeated_mget
+                    + b"".join(grow)
+                    + repeated_mget
+                    + edits
+                    + command(b"EXEC")
+                )
                 reply = (await client.wait(46))[-1]
                 length = b":%d\r\n" % (3 * MIB + 2)
                 head, _, tail = reply.partition(b"-LIMIT the keys of this request hold more than ")
@@ -543,7 +544,7 @@ def test_queue_of_multi_is_limited() -> None:
 
 
 def test_value_above_the_limit_is_refused_in_a_batch_as_in_a_command() -> None:
-    """The plain path must not let through what every other way in refuses."""
+    """The batch path must not accept what every other path refuses."""
 
     async def scenario() -> None:
         async with running(configuration(limits={"value_bytes_max": 1000})) as world:
@@ -564,7 +565,7 @@ def test_value_above_the_limit_is_refused_in_a_batch_as_in_a_command() -> None:
 
 
 def test_client_is_not_read_from_faster_than_it_is_served() -> None:
-    """A client that sends more in each turn than a turn runs would fill the parser."""
+    """A client that sends more per turn than a turn executes would fill the parser's buffer."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -586,16 +587,16 @@ def test_client_is_not_read_from_faster_than_it_is_served() -> None:
 # A full disk.
 
 
-def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
-    """In one pipeline each SET is refused, and each GET answers what is stored: not what was refused."""
+def test_full_disk_refuses_each_write_and_still_serves_reads() -> None:
+    """In one pipeline each SET is refused, and each GET returns the stored value, not the refused one."""
 
     async def scenario() -> None:
         files = SimFiles(capacity_bytes=8 * MIB)
         async with running(files=files) as world:
             client = world.connect()
             await client.call(b"SET", b"k", b"old")
-            room = files.capacity_bytes
-            files.capacity_bytes = room - files.unused_bytes()
+            capacity = files.capacity_bytes
+            files.capacity_bytes = capacity - files.unused_bytes()
             client.send(
                 command(b"GET", b"k")
                 + command(b"SET", b"k", bytes(MIB))
@@ -613,7 +614,7 @@ def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
                 assert is_error(replies[index], b"OOM"), replies[index]
             old = bulk(b"old")
             assert [replies[index] for index in (0, 2, 4, 5, 7, 9)] == [old, old, NIL, b":3\r\n", old, old]
-            # A bucket that is not there yet, too.
+            # The same holds for a bucket that does not exist yet.
             other = world.connect()
             other.send(
                 command(b"SELECT", b"7")
@@ -624,7 +625,7 @@ def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
             replies = await other.wait(4)
             assert is_error(replies[1], b"OOM"), replies
             assert replies[2:] == [NIL, bulk(b"x")]
-            files.capacity_bytes = room
+            files.capacity_bytes = capacity
             client.send(command(b"SET", b"k", b"new") + command(b"GET", b"k"))
             assert (await client.wait(13))[11:] == [OK, bulk(b"new")]
             assert await other.call(b"SET", b"k", b"x") == OK
@@ -633,7 +634,7 @@ def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
 
 
 def test_keys_can_be_deleted_on_a_full_disk() -> None:
-    """DEL and its kin have no flag "denyoom" in COMMAND: otherwise only FLUSHDB would make room."""
+    """DEL and similar commands lack the flag "denyoom": otherwise only FLUSHDB could free space."""
 
     async def scenario() -> None:
         async with running(files=SimFiles(capacity_bytes=8 * MIB)) as world:
@@ -647,7 +648,7 @@ def test_keys_can_be_deleted_on_a_full_disk() -> None:
             assert await client.call(b"GETDEL", b"k1") == bulk(bytes(10_000))
             assert await client.call(b"UNLINK", b"k2", b"k3") == b":2\r\n"
             assert is_error(await client.call(b"SET", b"k4", b"x"), b"OOM")
-            # Not refused with what comes in the same turn, either.
+            # A DEL is not refused along with a write in the same turn, either.
             other = world.connect()
             for number, words in enumerate(([b"APPEND", b"k5"], [b"SET", b"k5"], [b"SETRANGE", b"k5", b"0"])):
                 other.send(command(*words, bytes(MIB // 2)))
@@ -659,10 +660,9 @@ def test_keys_can_be_deleted_on_a_full_disk() -> None:
     asyncio.run(scenario())
 
 
-def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
-    """Commands of a turn share records; when those cannot be stored, a reader looks again and a client that
-    wants no replies gets none.
-    """
+def test_commands_of_one_turn_do_not_see_a_refused_write() -> None:
+    """Commands of a turn share records. If those cannot be stored, reads are rerun, and a client with replies
+    off still gets none."""
 
     async def scenario() -> None:
         files = SimFiles(capacity_bytes=8 * MIB)
@@ -685,8 +685,8 @@ def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
     asyncio.run(scenario())
 
 
-def test_who_waits_for_a_reply_is_not_idle() -> None:
-    """A slow disk, or a slow quorum, is not the client's silence: what it sent behind would be lost."""
+def test_client_waiting_for_a_reply_is_not_idle() -> None:
+    """A slow disk or quorum is not client inactivity: closing would lose the commands pipelined after it."""
 
     async def scenario() -> None:
         worker, clock = HandWorker(by_hand=True), HandClock(EPOCH_MS)
@@ -712,9 +712,8 @@ def test_who_waits_for_a_reply_is_not_idle() -> None:
 
 
 def test_nothing_is_acknowledged_before_its_sync() -> None:
-    """``always``: replies leave after a sync that began after the write. What its client sent behind it runs
-    after that, so it cannot see more than was acknowledged.
-    """
+    """With ``always``, a reply is sent after an fsync that began after the write. The client's later commands
+    run after that, so it cannot see more than was acknowledged."""
 
     async def scenario() -> None:
         worker = HandWorker(by_hand=True)
@@ -727,11 +726,11 @@ def test_nothing_is_acknowledged_before_its_sync() -> None:
             )
             await world.settle()
             assert first.replies() == []
-            # The sync of the first write is done by the disk, and not yet heard of, when others write.
+            # The first write's fsync has finished, but is not yet reported, when another client writes.
             done = worker.work()
             second.send(command(b"SET", b"b", b"1"))
             await world.settle()
-            # Nothing but a write is held back.
+            # Only writes are delayed.
             assert await world.connect().call(b"GET", b"a") == bulk(b"1")
             assert second.replies() == []
             done()
@@ -748,8 +747,8 @@ def test_nothing_is_acknowledged_before_its_sync() -> None:
     asyncio.run(scenario())
 
 
-def test_failed_sync_is_unknown_to_writers_and_nothing_to_readers() -> None:
-    """Waiting writers hear "may have been applied", later writes are refused, and reads go on."""
+def test_failed_sync_gives_writers_an_unknown_outcome_and_does_not_affect_reads() -> None:
+    """Waiting writers get "may have been applied", later writes are refused, and reads continue."""
 
     async def scenario() -> None:
         worker, files = HandWorker(by_hand=True), SimFiles()
@@ -789,10 +788,9 @@ def test_failed_sync_is_unknown_to_writers_and_nothing_to_readers() -> None:
     asyncio.run(scenario())
 
 
-def test_client_may_have_only_so_many_operations_in_flight() -> None:
-    """Operations that wait for the disk count against the connection: at the limit no more of it is run, and
-    others go on.
-    """
+def test_operations_in_flight_are_limited_per_connection() -> None:
+    """Operations that wait for the disk count against the connection. At the limit none of its further
+    commands run, while other clients continue."""
 
     async def scenario() -> None:
         worker = HandWorker(by_hand=True)
@@ -812,7 +810,7 @@ def test_client_may_have_only_so_many_operations_in_flight() -> None:
 
 
 def test_replies_in_flight_are_limited_in_bytes() -> None:
-    """One SET that waits for the disk, and behind it reads of 200 MB: those wait where they are."""
+    """One SET waits for the disk; the 200 MB of reads behind it stay queued."""
 
     async def scenario() -> None:
         worker = HandWorker(by_hand=True)
@@ -848,14 +846,14 @@ def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
             client, other = world.connect(), world.connect()
             await other.call(b"SET", b"big", bytes(70_000))
             client.transport.taking = False
-            # With DBSIZE the EXEC is no single step, which would be refused for the size of its replies.
+            # DBSIZE makes the EXEC non-atomic; an atomic one would be refused for the size of its replies.
             client.send(
                 command(b"MULTI") + command(b"DBSIZE") + command(b"GET", b"big") * 5 + command(b"EXEC")
             )
             await world.settle()
             assert client.transport.aborted
             assert client.closed
-            # Who reads gets as much in one pipeline.
+            # A client that reads can get as much in one pipeline.
             other.send(command(b"GET", b"big") * 100)
             assert await other.wait(101) == [OK, *[bulk(bytes(70_000))] * 100]
 
@@ -865,8 +863,8 @@ def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
 # Records that cannot be read, and actors.
 
 
-def spoil(world: World, files: SimFiles, key: bytes) -> None:
-    """Damage the stored record of a key on the medium."""
+def corrupt_record(world: World, files: SimFiles, key: bytes) -> None:
+    """Flip a bit of a key's record on the simulated disk."""
     name = digest.address_name(b"0", key)
     stored = world.node.engine.get(digest_of_name(world.node.buckets.get(b"0"), name))
     assert stored is not None
@@ -878,9 +876,8 @@ def spoil(world: World, files: SimFiles, key: bytes) -> None:
 
 
 def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
-    """-CORRUPT is not nil. A blind SET replaces it under a new actor: the old one may have minted stamps here
-    that are lost.
-    """
+    """-CORRUPT is not nil. A blind SET replaces the record under a new actor id, because timestamps that the
+    old actor issued for this key may be lost."""
 
     async def scenario() -> None:
         files = SimFiles()
@@ -889,7 +886,7 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
             await client.call(b"SET", b"k", b"first")
             await client.call(b"SET", b"other", b"x")
             actor = store.actor
-            spoil(world, files, b"k")
+            corrupt_record(world, files, b"k")
             client.send(
                 command(b"GET", b"k")
                 + command(b"GET", b"other")
@@ -912,10 +909,10 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
 
 
 def test_key_stays_writable_over_70_restarts() -> None:
-    """Each run is a new actor, and a version set takes 64 of them from clients."""
+    """Each start has a new actor id, and a version set accepts at most 64 actors from clients."""
     files, clock = SimFiles(), HandClock(EPOCH_MS)
 
-    async def life(number: int) -> None:
+    async def run_node_once(number: int) -> None:
         async with running(files=files, clock=clock, seed=number) as world:
             client = world.connect()
             word = b"%d" % number
@@ -935,7 +932,7 @@ def test_key_stays_writable_over_70_restarts() -> None:
         clock.now_ms += 10
 
     for number in range(70):
-        asyncio.run(life(number))
+        asyncio.run(run_node_once(number))
 
 
 def test_siblings_of_64_runs_can_be_replaced_with_their_context() -> None:
@@ -943,7 +940,7 @@ def test_siblings_of_64_runs_can_be_replaced_with_their_context() -> None:
     files, clock = SimFiles(), HandClock(EPOCH_MS)
     contexts: list[bytes] = []
 
-    async def life(number: int) -> None:
+    async def run_node_once(number: int) -> None:
         async with running(files=files, clock=clock, seed=number) as world:
             client = world.connect()
             reply = await client.call(b"SADIK.PUT", b"k", b"", b"%d" % number)
@@ -959,11 +956,12 @@ def test_siblings_of_64_runs_can_be_replaced_with_their_context() -> None:
         clock.now_ms += 10
 
     for number in range(65):
-        asyncio.run(life(number))
+        asyncio.run(run_node_once(number))
 
 
-def test_writes_after_a_flush_are_seen_although_the_clock_went_back() -> None:
-    """The floor of FLUSHDB is a stamp: a restart with an earlier wall clock must not write below it."""
+def test_writes_after_a_flush_are_visible_although_the_clock_went_back() -> None:
+    """FLUSHDB hides values below a timestamp: a restart with an earlier wall clock must not write below
+    it."""
     files, clock = SimFiles(), HandClock(EPOCH_MS)
 
     async def flush() -> None:
@@ -986,7 +984,8 @@ def test_writes_after_a_flush_are_seen_although_the_clock_went_back() -> None:
 
 
 def test_pipelined_commands_share_a_group_and_keep_their_order() -> None:
-    """Each sees what those before it did, whatever their replies, and what comes between them."""
+    """Each command sees the effects of earlier ones, whatever their replies and whatever comes between
+    them."""
 
     async def scenario() -> None:
         async with running() as world:
@@ -1011,7 +1010,7 @@ def test_pipelined_commands_share_a_group_and_keep_their_order() -> None:
                 (b"EXEC", b"*1\r\n:3"),
                 (b"INCR n", b":4"),
             ]
-            client.send(b"".join(command(*one.split()) for one, _ in words))
+            client.send(b"".join(command(*line.split()) for line, _ in words))
             assert await client.wait(len(words)) == [reply + b"\r\n" for _, reply in words]
 
     asyncio.run(scenario())
@@ -1030,7 +1029,7 @@ def test_broken_input_behind_a_run_is_reported_after_its_replies() -> None:
 
 
 def test_large_replies_end_a_run() -> None:
-    """The commands behind them run once the client has taken what there is; none is lost, or comes twice."""
+    """Later commands run once the client has read the pending output; none is lost or repeated."""
 
     async def scenario() -> None:
         async with running() as world:

@@ -13,21 +13,21 @@ from sadik.sim.testbed import Testbed, measure, steady
 from tests.api.resp_node import command, configuration, running
 
 
-def noted(lines: Sequence[str], **options: object) -> list[TracedRequest]:
-    """The requests of a pipeline. The key ``old`` has 5 bytes before it."""
-    found: list[TracedRequest] = []
+def traced_requests(lines: Sequence[str], **options: object) -> list[TracedRequest]:
+    """The traced requests of a pipeline. The key ``old`` holds 5 bytes beforehand."""
+    requests: list[TracedRequest] = []
 
     async def scenario() -> None:
         async with running(configuration(**options)) as world:
             client = world.connect()
             await client.call(b"SET", b"old", b"12345")
-            with tap(world.server.batcher, world.server.executor, found.extend):
+            with tap(world.server.batcher, world.server.executor, requests.extend):
                 client.send(*(command(*line.encode().split(b" ")) for line in lines))
                 assert len(await client.wait(1 + len(lines))) == 1 + len(lines)
             await client.call(b"GET", b"old")
 
     asyncio.run(scenario())
-    return found
+    return requests
 
 
 @pytest.mark.parametrize(
@@ -49,22 +49,29 @@ def noted(lines: Sequence[str], **options: object) -> list[TracedRequest]:
     ],
 )
 def test_commands_become_requests(lines: list[str], expected: list[str]) -> None:
-    found = [f"{one.operation} {one.key.decode()} {one.value_bytes} {one.ttl_s}" for one in noted(lines)]
-    assert sorted(found) == sorted(expected)
+    actual = [
+        f"{request.operation} {request.key.decode()} {request.value_bytes} {request.ttl_s}"
+        for request in traced_requests(lines)
+    ]
+    assert sorted(actual) == sorted(expected)
 
 
 def test_a_request_names_its_bucket_and_its_connection() -> None:
-    found = noted(["GET k", "SELECT 1", "GET k", "SADIK.GET k"])
-    assert [(one.bucket, one.client) for one in found] == [(b"0", "1"), (b"1", "1"), (b"1", "1")]
+    requests = traced_requests(["GET k", "SELECT 1", "GET k", "SADIK.GET k"])
+    assert [(request.bucket, request.client) for request in requests] == [
+        (b"0", "1"),
+        (b"1", "1"),
+        (b"1", "1"),
+    ]
 
 
 def test_commands_that_run_again_count_once() -> None:
     """A batch reads at most 16 MiB, and leaves the further reads of the pipeline for later."""
-    found = noted([f"SET big {'x' * 1_000_000}", *["GET big"] * 20, "DEL big"])
-    assert [one.operation for one in found] == ["set", *["get"] * 20, "delete"]
+    requests = traced_requests([f"SET big {'x' * 1_000_000}", *["GET big"] * 20, "DEL big"])
+    assert [request.operation for request in requests] == ["set", *["get"] * 20, "delete"]
 
 
-def test_a_server_is_as_before_after_its_tap() -> None:
+def test_tap_is_removed_without_a_trace() -> None:
     async def scenario() -> None:
         async with running() as world:
             batcher, executor = world.server.batcher, world.server.executor
@@ -76,19 +83,19 @@ def test_a_server_is_as_before_after_its_tap() -> None:
     asyncio.run(scenario())
 
 
-def test_only_the_asked_node_notes_a_forwarded_command() -> None:
+def test_forwarded_command_is_traced_only_by_the_receiving_node() -> None:
     async def scenario(bed: Testbed) -> list[int]:
-        found: list[list[TracedRequest]] = [[] for _ in bed.nodes]
+        per_node: list[list[TracedRequest]] = [[] for _ in bed.nodes]
         taps = [
             tap(node.serving.resp.batcher, node.serving.resp.executor, own.extend)
-            for node, own in zip(bed.nodes, found, strict=True)
+            for node, own in zip(bed.nodes, per_node, strict=True)
         ]
-        for one in taps:
-            one.__enter__()
+        for node_tap in taps:
+            node_tap.__enter__()
         client = bed.client(node=0)
         for key in (b"%d" % number for number in range(10)):
             for words in ((b"SET", key, b"1"), (b"GETSET", key, b"2"), (b"GET", key), (b"SADD", b"s", key)):
                 await client.ask(key, *words)
-        return list(map(len, found))
+        return list(map(len, per_node))
 
     assert measure(scenario, steady(nodes=5)) == [40, 0, 0, 0, 0]

@@ -1,4 +1,4 @@
-"""Real processes that share the ports of their node, in a cluster that an operator steers by whole nodes."""
+"""Real processes that share their node's ports, in a cluster that is administered by whole nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KEYS = [b"key%d" % number for number in range(500)]
 
 def test_clients_of_the_nodes_ports_reach_all_processes(tmp_path: Path) -> None:
     probe, slots = free_ports(2)
-    more = [
+    extra_options = [
         "--probe",
         f"127.0.0.1:{probe}",
         "--resp-cluster",
@@ -38,7 +38,7 @@ def test_clients_of_the_nodes_ports_reach_all_processes(tmp_path: Path) -> None:
     ]
     wrapper = ["env", f"NOTIFY_SOCKET={tmp_path}/notify"]
     with (
-        Cluster(tmp_path, 1, options=[*options(2), *more]) as cluster,
+        Cluster(tmp_path, 1, options=[*options(2), *extra_options]) as cluster,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
     ):
         manager.bind(f"{tmp_path}/notify")
@@ -92,7 +92,7 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
         cluster.start()
         for name in ("n1", "n2"):
             wait_until(
-                lambda it=name: len(live_processes(first, it)) == 2, TIMEOUT_S, "both processes are there"
+                lambda name=name: len(live_processes(first, name)) == 2, TIMEOUT_S, "both processes are there"
             )
         cluster.join(cluster.nodes)
         assert set(first.pipeline([(b"SET", key, value_of(key)) for key in KEYS])) == {b"+OK"}
@@ -103,8 +103,8 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
             (name, 64) for name in ("n1", "n2", "n3")
         ]
 
-        made = sadik(first, "backup", tmp_path / "backup")
-        assert (made["nodes"], made["missing"]) == (["n1", "n2", "n3"], [])
+        backup = sadik(first, "backup", tmp_path / "backup")
+        assert (backup["nodes"], backup["missing"]) == (["n1", "n2", "n3"], [])
         assert sadik(first, "verify", tmp_path / "backup")["records"] >= 2 * len(KEYS)
         assert len(content(tmp_path / "backup")) == len(KEYS)
         with pytest.raises(HttpProblem, match="required for a multi-process node"):
@@ -132,8 +132,12 @@ def test_processes_with_tls_a_secret_and_lmdb(tmp_path: Path) -> None:
     pytest.importorskip("lmdb")
     authority, secret = Authority(tmp_path), "0123456789abcdef"
     (tmp_path / "secret").write_text(secret)
-    more = [*authority.issue().options(authority.files.cert), "--secret-file", str(tmp_path / "secret")]
-    with Cluster(tmp_path, 1, options=[*options(2), *more, "--engine", "lmdb"]) as cluster:
+    extra_options = [
+        *authority.issue().options(authority.files.cert),
+        "--secret-file",
+        str(tmp_path / "secret"),
+    ]
+    with Cluster(tmp_path, 1, options=[*options(2), *extra_options, "--engine", "lmdb"]) as cluster:
         node = cluster[0].start()
         url = f"rediss://:{secret}@{node.host}:{node.resp_port}"
         for number in range(8):

@@ -1,4 +1,4 @@
-"""The supervisor takes no directory of which a part is lost or foreign."""
+"""The supervisor refuses a data directory of which a part is missing or belongs elsewhere."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def opened(root: Path, **options: Any) -> DataDirectory:
         return directory
 
 
-def make(root: Path, count: int) -> None:
-    """The birth records and the list of a node n1 with some processes."""
+def create_directories(root: Path, count: int) -> None:
+    """Create the birth records and the process list of a node n1 with ``count`` processes."""
     first = identity.new_record(
         cluster=None,
         node_id="n1",
@@ -45,16 +45,16 @@ def make(root: Path, count: int) -> None:
     )
     with closing(DataDirectory(config_of(root, processes=count), FILES)) as directory:
         for number in range(1, count + 1):
-            place = directory_of(str(root), number)
-            FILES.make_directory(place)
-            identity.write(FILES, place, msgspec.structs.replace(first, node_id=process_name("n1", number)))
+            path = directory_of(str(root), number)
+            FILES.make_directory(path)
+            identity.write(FILES, path, msgspec.structs.replace(first, node_id=process_name("n1", number)))
             directory.note_opened(number)
 
 
 def test_one_process_needs_no_supervisor(tmp_path: Path) -> None:
     assert not needs_supervisor(config_of(tmp_path / "new"), FILES)
-    make(tmp_path, 1)
-    assert [needs_supervisor(config_of(tmp_path, processes=it), FILES) for it in (None, 1, 2)] == [
+    create_directories(tmp_path, 1)
+    assert [needs_supervisor(config_of(tmp_path, processes=count), FILES) for count in (None, 1, 2)] == [
         False,
         False,
         True,
@@ -62,8 +62,8 @@ def test_one_process_needs_no_supervisor(tmp_path: Path) -> None:
     assert needs_supervisor(config_of(tmp_path, processes="auto"), FILES) == (count_cores() > 1)
 
 
-def test_the_directory_remembers_the_number(tmp_path: Path) -> None:
-    make(tmp_path, 3)
+def test_directory_remembers_the_process_count(tmp_path: Path) -> None:
+    create_directories(tmp_path, 3)
     assert needs_supervisor(config_of(tmp_path, processes=1), FILES)
     directory = opened(tmp_path)
     assert (directory.node, directory.wanted, directory.found) == ("n1", 3, [2, 3])
@@ -73,9 +73,9 @@ def test_the_directory_remembers_the_number(tmp_path: Path) -> None:
     assert (needs_supervisor(config_of(tmp_path), FILES), opened(tmp_path).wanted) == (True, 3)
 
 
-def test_deleted_directories_leave_one_of_a_single_process(tmp_path: Path) -> None:
-    make(tmp_path, 3)
-    # The rest of a deletion that was interrupted.
+def test_deleting_process_directories_leaves_a_single_process_directory(tmp_path: Path) -> None:
+    create_directories(tmp_path, 3)
+    # Left over from an interrupted deletion.
     (tmp_path / "spare-process" / "log").mkdir(parents=True)
     directory = opened(tmp_path, processes=1)
     directory.delete(3)
@@ -85,8 +85,8 @@ def test_deleted_directories_leave_one_of_a_single_process(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("is_mount_point", [False, True])
-def test_a_lost_process_directory_is_not_taken_for_a_new_one(tmp_path: Path, is_mount_point: bool) -> None:
-    make(tmp_path, 3)
+def test_lost_process_directory_is_not_mistaken_for_a_new_one(tmp_path: Path, is_mount_point: bool) -> None:
+    create_directories(tmp_path, 3)
     shutil.rmtree(tmp_path / "process-2")
     if is_mount_point:
         (tmp_path / "process-2").mkdir()
@@ -95,20 +95,20 @@ def test_a_lost_process_directory_is_not_taken_for_a_new_one(tmp_path: Path, is_
     assert opened(tmp_path, accept_loss=True).wanted == 3
 
 
-def test_parts_that_do_not_belong_together(tmp_path: Path) -> None:
-    one, other = tmp_path / "one", tmp_path / "other"
-    make(one, 3)
-    make(other, 3)
+def test_mismatched_process_directories_are_refused(tmp_path: Path) -> None:
+    first, other = tmp_path / "one", tmp_path / "other"
+    create_directories(first, 3)
+    create_directories(other, 3)
     with pytest.raises(WrongFormat, match="belongs to one process of node n1: pass its parent directory"):
-        opened(one / "process-2", processes=2)
+        opened(first / "process-2", processes=2)
     with pytest.raises(WrongFormat, match="was created with node-id 'n1'"):
-        opened(one, node_id="n2")
-    shutil.copy(one / "process-2" / "BIRTH", one / "process-3")
+        opened(first, node_id="n2")
+    shutil.copy(first / "process-2" / "BIRTH", first / "process-3")
     with pytest.raises(WrongFormat, match="process-3 was created with node-id 'n1~2'"):
-        opened(one)
-    shutil.copy(other / "process-3" / "BIRTH", one / "process-3")
+        opened(first)
+    shutil.copy(other / "process-3" / "BIRTH", first / "process-3")
     with pytest.raises(WrongFormat, match="process-3 belongs to another cluster"):
-        opened(one)
+        opened(first)
     (other / "BIRTH").unlink()
     with pytest.raises(WrongFormat, match="data files of process 1 are missing"):
         opened(other)
@@ -137,7 +137,7 @@ def test_options_that_allow_one_process_only(tmp_path: Path, options: dict[str, 
 
 
 def test_a_backup_must_replace_the_directories_of_all_processes(tmp_path: Path) -> None:
-    make(tmp_path, 2)
+    create_directories(tmp_path, 2)
     (tmp_path / "FROM-BACKUP").write_text("from a backup")
     with pytest.raises(WrongFormat, match="process-2 is not part of the backup"):
         opened(tmp_path)
@@ -147,6 +147,6 @@ def test_a_backup_must_replace_the_directories_of_all_processes(tmp_path: Path) 
         opened(tmp_path)
     (nested / "FROM-BACKUP").rename(tmp_path / "process-2" / "FROM-BACKUP")
     opened(tmp_path)
-    # The first process has started and removed its mark, and the second one has not.
+    # The first process has started and removed its marker file, and the second one has not.
     (tmp_path / "FROM-BACKUP").unlink()
     assert opened(tmp_path).found == [2]

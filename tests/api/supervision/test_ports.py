@@ -51,7 +51,7 @@ def test_a_port_that_is_taken_names_its_option(option: str) -> None:
             Ports(config_of(**options), 1)
 
 
-def test_ports_beyond_the_last() -> None:
+def test_ports_above_65535_are_refused() -> None:
     with pytest.raises(InvalidRequest, match="process 1 would need a port above 65535"):
         Ports(config_of(process_ports=65_535), 2)
 
@@ -61,10 +61,13 @@ def test_ports_that_the_system_chooses_cannot_be_advertised() -> None:
         Ports(config_of(process_ports=0, advertise=Address("n1.example", 9000)), 2)
 
 
-def test_further_processes_tell_cluster_clients_their_own_ports_at_the_advertised_host() -> None:
-    told = Address("proxy", 7001)
-    with closing(Ports(config_of(resp_cluster=ANY, resp_cluster_advertise=told), 0)) as ports:
+def test_extra_processes_advertise_their_own_cluster_ports_on_the_advertised_host() -> None:
+    advertised = Address("proxy", 7001)
+    with closing(Ports(config_of(resp_cluster=ANY, resp_cluster_advertise=advertised), 0)) as ports:
         first, third = ports.config_of(1, None, None), ports.config_of(3, "n1", ANY)
-    assert (first.resp.cluster_advertise, third.resp.cluster_advertise) == (told, Address("proxy", 7611))
+    assert (first.resp.cluster_advertise, third.resp.cluster_advertise) == (
+        advertised,
+        Address("proxy", 7611),
+    )
     with pytest.raises(InvalidRequest, match="--resp-cluster-advertise requires a fixed port"):
-        Ports(config_of(process_ports=0, resp_cluster=ANY, resp_cluster_advertise=told), 2)
+        Ports(config_of(process_ports=0, resp_cluster=ANY, resp_cluster_advertise=advertised), 2)

@@ -1,4 +1,4 @@
-"""A node changes its number of processes by itself, in clusters whose time is a number."""
+"""A node changes its number of processes on its own, in clusters that run in virtual time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ALL = [b"v"] * len(KEYS)
 
 
 async def retire(cluster: Cluster, name: str) -> None:
-    """End a process once it is spare, and delete its directory."""
+    """Stop a process once it is spare, and delete its directory."""
     await cluster.wait_until(lambda: is_spare(cluster.node(name)), f"{name} is spare", within_s=100)
     await cluster.stop(name)
     del cluster.disks[name]
@@ -61,20 +61,20 @@ def test_data_moves_to_more_processes_and_back(nodes: int) -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 def test_changes_that_are_interrupted_lose_nothing(seed: int) -> None:
-    """The whole node is killed at any moment, and comes back with another number, while a client writes."""
+    """While a client writes, the whole node is killed at random and restarts with another process count."""
 
     async def scenario() -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         async with Cluster(1 + 2 * (seed % 2), engine="log", seed=seed) as cluster:
-            cluster.delay = lambda: chance.random() / 200
+            cluster.delay = lambda: rng.random() / 200
             await fill(cluster)
             allowed = {key: {b"v"} for key in KEYS}
-            for life in range(6):
-                scaler = scaler_of(cluster, "n1", chance.randint(1, 4))
-                for turn in range(chance.randint(1, 25)):
+            for restart in range(6):
+                scaler = scaler_of(cluster, "n1", rng.randint(1, 4))
+                for turn in range(rng.randint(1, 25)):
                     await step(cluster, "n1", scaler)
-                    key, value = chance.choice(KEYS), b"%d-%d" % (life, turn)
-                    reply = await cluster.set(chance.choice([*held(cluster, "n1")]), key, value)
+                    key, value = rng.choice(KEYS), b"%d-%d" % (restart, turn)
+                    reply = await cluster.set(rng.choice([*held(cluster, "n1")]), key, value)
                     allowed[key] = {value} if reply.ok else allowed[key] | {value}
                 names = [*held(cluster, "n1")]
                 for name in names:
@@ -101,7 +101,7 @@ def test_nodes_that_start_together_all_get_their_processes() -> None:
     run(scenario())
 
 
-def test_the_operators_plan_stays_a_plan() -> None:
+def test_scaling_does_not_commit_the_operators_staged_changes() -> None:
     async def scenario() -> None:
         async with Cluster(2, spares=1) as cluster:
             await cluster.node("n1").administration.stage({"action": "join", "node": "n2"})
@@ -126,7 +126,7 @@ def test_the_change_waits_for_a_node_that_is_down() -> None:
     run(scenario())
 
 
-def test_the_change_waits_for_room_on_the_disk() -> None:
+def test_the_change_waits_for_free_disk_space() -> None:
     async def scenario() -> None:
         async with Cluster(1, engine="log") as cluster:
             await fill(cluster)
@@ -145,8 +145,8 @@ def test_the_change_waits_for_room_on_the_disk() -> None:
     run(scenario())
 
 
-def test_a_process_of_the_layout_is_needed_whatever_the_operator_wants() -> None:
-    """A node that has lost its disk comes back with fewer processes: the others fill it all the same."""
+def test_process_in_the_layout_is_started_whatever_count_is_configured() -> None:
+    """A node that has lost its disk restarts with fewer processes; the other nodes refill it all the same."""
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
@@ -200,8 +200,8 @@ def test_two_processes_of_one_node_are_no_quorum() -> None:
     run(scenario())
 
 
-def test_a_single_node_forgets_deletes_at_once_and_may_stand_still() -> None:
-    """It has no other replica, as with one process: no trees, no old deletes, no limit on its absence."""
+def test_single_node_purges_tombstones_at_once_and_may_be_down_indefinitely() -> None:
+    """As with one process, there is no other replica: no Merkle trees, kept tombstones or downtime limit."""
 
     async def scenario() -> None:
         async with Cluster(1, engine="log") as cluster:

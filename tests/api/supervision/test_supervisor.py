@@ -1,4 +1,4 @@
-"""Real nodes of several processes: starts, deaths, stops, and changes of the number."""
+"""Real multi-process nodes: starts, crashes, stops, and changes of the process count."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def fill(node: ClusterNode) -> None:
     assert set(node.pipeline([(b"SET", key, value_of(key)) for key in KEYS])) == {b"+OK"}
 
 
-def refusal(node: ClusterNode, *more: str) -> tuple[int, str]:
+def failed_start(node: ClusterNode, *more: str) -> tuple[int, str]:
     """Exit code and log of a start that fails."""
     command = [sys.executable, "-m", "sadik.cli.node", *node.arguments(), *more]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
@@ -38,9 +38,9 @@ def test_a_process_that_dies_is_started_again_and_none_outlives_the_supervisor(t
         assert (live_processes(node, "n1"), node.layout()["step"]) == (["n1", "n1~2", "n1~3"], "settled")
         fill(node)
         with Load([node], b"load", connections=6, rate=500) as load:
-            for place, number in ((0, signal.SIGKILL), (1, signal.SIGTERM)):
+            for index, number in ((0, signal.SIGKILL), (1, signal.SIGTERM)):
                 before = children(node)
-                os.kill(before[place], number)
+                os.kill(before[index], number)
                 wait_until(
                     lambda old=before: len({*children(node)} - {*old}) == 1, TIMEOUT_S, "a new process"
                 )
@@ -59,7 +59,7 @@ def test_a_process_that_dies_is_started_again_and_none_outlives_the_supervisor(t
         assert node.log.read_text().count(" ready: ") == 2
 
 
-def test_the_directory_of_one_process_gets_processes_and_loses_them_again(tmp_path: Path) -> None:
+def test_single_process_directory_scales_up_and_down_again(tmp_path: Path) -> None:
     """Both changes are interrupted by kill -9 while clients write."""
     with Cluster(tmp_path, 1, options=options(None)) as cluster:
         node = cluster[0].start()
@@ -69,7 +69,7 @@ def test_the_directory_of_one_process_gets_processes_and_loses_them_again(tmp_pa
         written = [*KEYS]
 
         def change(count: int, version: int) -> None:
-            # The limit keeps the move going until the node is killed.
+            # The rate limit keeps the rebalancing going until the node is killed.
             node.options = [*options(count), "--move-rate-max", "1KiB"]
             node.start()
             wait_until(lambda: node.layout()["version"] == version, TIMEOUT_S, "the move has begun")
@@ -98,18 +98,18 @@ def test_starts_that_are_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, options=options(2)) as cluster:
         node = cluster[0]
         with socket.create_server((node.host, node.http_port)):
-            code, log = refusal(node)
+            code, log = failed_start(node)
         assert (code, "(see --http)" in log, (node.directory / "BIRTH").exists()) == (5, True, False)
         node.start()
-        assert refusal(node)[0] == 3
-        code, log = refusal(node, "--data", str(tmp_path / "other"))
+        assert failed_start(node)[0] == 3
+        code, log = failed_start(node, "--data", str(tmp_path / "other"))
         assert (code, "(see --resp)" in log) == (5, True), "another node must not share the port"
         assert node.stop() == 0
         (node.directory / "process-2" / "log" / "FORMAT").write_text("sadik log 999\n")
-        code, log = refusal(node)
+        code, log = failed_start(node)
         assert (code, "process 2 exited with code 4; stopping the node" in log) == (4, True)
         shutil.rmtree(node.directory / "process-2")
-        code, log = refusal(node)
+        code, log = failed_start(node)
         assert (code, "process-2 is missing or empty" in log) == (4, True)
         node.options.append("--accept-loss")
         node.start()
