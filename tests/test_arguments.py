@@ -14,10 +14,10 @@ DIGEST = hash_function("blake3").digest(b"key")
 RING = Ring.from_nodes(["node1", "node2"])
 
 
-@pytest.mark.parametrize("one", ["node1", b"node1", bytearray(b"n"), memoryview(b"n"), "", None, 3])
-def test_a_single_value_is_not_accepted_as_a_list(one):
+@pytest.mark.parametrize("value", ["node1", b"node1", bytearray(b"n"), memoryview(b"n"), "", None, 3])
+def test_a_single_value_is_not_accepted_as_a_list(value):
     with pytest.raises(InvalidRequest, match=r"^names must be a list, not \w+$"):
-        several(one, "names")
+        several(value, "names")
 
 
 @pytest.mark.parametrize("many", [[], ["a"], ("a",), {"a"}, {"a": 1}, iter("ab")])

@@ -195,7 +195,7 @@ def test_component_configs_can_be_built_alone():
 
 
 @pytest.mark.parametrize("name", ["resp", "http", "peer", "probe"])
-def test_default_cluster_port_is_dropped_if_another_listener_is_set(name):
+def test_default_cluster_port_is_dropped_if_resp_is_set_or_7382_is_taken(name):
     """Programs that are unaware of that port start several nodes on a machine, and may use 7382 for one."""
     assert build({name: Address("127.0.0.1", 7379 if name == "resp" else 7382)}).resp.cluster is None
 

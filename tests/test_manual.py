@@ -1,4 +1,4 @@
-"""The manual is true: its examples run, its links lead somewhere, and what it names exists."""
+"""The manual is accurate: its examples run, its links resolve, and what it names exists."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from tests.system.conftest import needs
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "benchmarks").glob("*.md")])
-# The start of a demo takes longer than most examples. These pages leave its nodes running, and use different
-# keys, so they share one.
+# Starting a demo takes longer than most examples. These pages leave its nodes running, and use different
+# keys, so they share one demo.
 PAGES_OF_ONE_DEMO = [
     DOCS / f"{name}.md" for name in ("buckets", "consistency", "http", "python", "transactions", "types")
 ]
@@ -34,7 +34,7 @@ EXAMPLE_RUNS = [
     PAGES_OF_ONE_DEMO,
     *([page] for page in PAGES if page not in PAGES_OF_ONE_DEMO and BLOCK.search(page.read_text())),
 ]
-# Programs that the manual uses beside Sadik's own have options, too.
+# Options of the third-party programs that the manual uses.
 FOREIGN_OPTIONS = {
     *("--data-binary", "--path-as-is", "--raw", "--tls", "--cacert", "--cert", "--key"),  # curl, redis-cli
     *("--pipe", "--scan", "--bigkeys", "--memkeys", "--stat", "--latency", "--latency-dist", "--hotkeys"),
@@ -60,8 +60,8 @@ def outside_fences(page: Path) -> str:
 @needs("redis-cli")
 @needs("curl")
 @pytest.mark.parametrize("pages", EXAMPLE_RUNS, ids=lambda pages: "+".join(map(name_of, pages)))
-def test_examples_hold(pages, tmp_path):
-    """Every example gives what it shows, in order, as a reader would type it."""
+def test_examples_produce_the_shown_output(pages, tmp_path):
+    """The examples run in order, as a reader would type them."""
     joined = tmp_path / "pages.md"
     joined.write_text("\n".join(page.read_text() for page in pages))
     findings = run_page(joined, tmp_path)
@@ -70,7 +70,7 @@ def test_examples_hold(pages, tmp_path):
 
 @cache
 def anchors(page: Path) -> set[str]:
-    """Headings of a page as links name them."""
+    """The link anchors of a page's headings."""
     titles = re.findall(r"^#+ (.+)$", outside_fences(page), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
@@ -81,7 +81,7 @@ def links(page: Path) -> list[tuple[Path, str]]:
     return [((page.parent / path).resolve() if path else page, heading) for path, heading in targets]
 
 
-def test_links_lead_somewhere():
+def test_links_resolve():
     """Each link names a file and a heading that exist."""
     broken = [
         f"{name_of(page)}: {target.name}#{heading}"
@@ -92,10 +92,10 @@ def test_links_lead_somewhere():
     assert not broken, "\n".join(broken)
 
 
-def test_nobody_is_sent_to_an_index_for_sadik():
-    """No text installs Sadik from PyPI, where that name is somebody else's."""
+def test_no_text_installs_sadik_from_pypi():
+    """On PyPI that name belongs to another project."""
     optional = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    known = {one for part in optional.values() for one in part}
+    known = {requirement for part in optional.values() for requirement in part}
     for path in (*PAGES, *(ROOT / "sadik").rglob("*.py")):
         for given in re.findall(r"pip install (?:--?[\w-]+ )*'([^']+)'", path.read_text()):
             assert given in known or given.endswith(" @ git+URL"), f"{name_of(path)}: {given}"
@@ -141,7 +141,7 @@ def test_readme_names_the_version():
 
 @pytest.mark.parametrize("name", generated.PAGES)
 def test_generated_pages_are_current(name):
-    """``make docs`` has run since the last change of what they are made from."""
+    """``make docs`` has run since the last change to their sources."""
     assert (DOCS / name).read_text() == generated.PAGES[name]()
 
 
@@ -193,7 +193,7 @@ def test_the_table_of_commands_is_complete():
 
 @cache
 def texts_of(path: Path) -> list[str]:
-    """Strings of a source file, with ``...`` for what is filled in."""
+    """The string literals of a source file, with ``...`` for each placeholder."""
     found = []
     for item in ast.walk(ast.parse(path.read_text())):
         if isinstance(item, ast.JoinedStr):
@@ -205,12 +205,12 @@ def texts_of(path: Path) -> list[str]:
     return found
 
 
-def test_errors_to_look_up_exist():
+def test_error_messages_of_the_troubleshooting_page_exist():
     """Operators search the tables of symptoms for what their logs and clients show."""
     sources = {path: path.read_text() for path in (ROOT / "sadik").rglob("*.py")}
 
     def is_in_a_string(part: str) -> bool:
-        # Parsing is slow, so it is left to the files that have all the words.
+        # Parsing is slow, so only the files that contain all the words are parsed.
         words = sorted(re.findall(r"\w+", part), key=len, reverse=True)
         paths = [path for path, source in sources.items() if all(word in source for word in words)]
         paths.sort(key=lambda path: part not in sources[path])
@@ -223,7 +223,7 @@ def test_errors_to_look_up_exist():
     assert [part for part in parts if part and not is_in_a_string(part)] == []
 
 
-def test_numbers_of_the_python_client():
+def test_python_client_page_matches_the_client():
     """The client has the options, classes and limits that its page names."""
     text = " ".join((DOCS / "python.md").read_text().split())
     parameters = {

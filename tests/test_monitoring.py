@@ -1,4 +1,4 @@
-"""Alert rules and the board ask for metrics that exist, and the rules fire when they should."""
+"""The alert rules and the Grafana dashboard query metrics that exist, and the rules fire when they should."""
 
 from __future__ import annotations
 
@@ -104,10 +104,10 @@ def labelled(name: str, labels: str, values: str) -> dict[str, str]:
     return {"series": series, "values": values}
 
 
-def targets(labels: str, *fates: tuple[str, str], members: int = 3) -> list[dict[str, str]]:
+def targets(labels: str, *lifecycles: tuple[str, str], members: int = 3) -> list[dict[str, str]]:
     """The series of nodes with two processes each."""
     series = []
-    for number, (up, own) in enumerate(fates, 1):
+    for number, (up, own) in enumerate(lifecycles, 1):
         target = f'{labels}, instance="db{number}"'
         series.append(labelled("up", target, up))
         for process in (f'{target}, process="1"', f'{target}, process="2"'):
@@ -167,8 +167,7 @@ def test_metrics_in_the_manual_exist() -> None:
     assert named <= pinned_metrics().keys()
 
 
-def test_board_is_whole() -> None:
-    """Every panel has its place, and none covers another."""
+def test_dashboard_panels_fit_the_grid_without_overlap() -> None:
     board = json.loads(monitoring.board())
     cells = [
         (x, y)
@@ -181,8 +180,8 @@ def test_board_is_whole() -> None:
 
 
 def promtool(*arguments: str) -> None:
-    ran = subprocess.run(["promtool", *arguments], capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    result = subprocess.run(["promtool", *arguments], capture_output=True, text=True, timeout=60)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def run_rule_tests(tests: list[dict[str, Any]], directory: Path, every: str = "1m") -> None:
@@ -194,7 +193,7 @@ def run_rule_tests(tests: list[dict[str, Any]], directory: Path, every: str = "1
 
 
 @needs("promtool")
-def test_prometheus_takes_all_expressions(tmp_path: Path) -> None:
+def test_prometheus_accepts_all_expressions(tmp_path: Path) -> None:
     promtool("check", "rules", str(DOCS / "deploy" / "alerts.yml"))
     queries = [query.replace("$__rate_interval", "5m") for query in EXPRESSIONS]
     rules = [{"record": f"query:{number}", "expr": query} for number, query in enumerate(queries)]

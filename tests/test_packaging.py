@@ -29,8 +29,8 @@ pytestmark = [pytest.mark.deep, pytest.mark.timeout(600)]
 
 
 def run(*command: str | Path, **options) -> str:
-    """Standard output of a command that must succeed; its standard error goes to the list ``told``."""
-    told = options.pop("told", [])
+    """Return the stdout of a command that must succeed. Its stderr is appended to the list ``told``."""
+    stderr_sink = options.pop("told", [])
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("SADIK_", "PYTHON"))
     }
@@ -39,13 +39,13 @@ def run(*command: str | Path, **options) -> str:
         [str(item) for item in command], capture_output=True, text=True, timeout=540, check=False, **options
     )
     assert result.returncode == 0, f"{' '.join(map(str, command))}\n{result.stdout}\n{result.stderr}"
-    told.append(result.stderr)
+    stderr_sink.append(result.stderr)
     return result.stdout
 
 
 @pytest.fixture(scope="module")
 def sdist(tmp_path_factory) -> Path:
-    """The source distribution, made from a copy: building writes beside the sources."""
+    """The source distribution, built from a copy of the tree, because building writes next to the sources."""
     directory = tmp_path_factory.mktemp("sdist")
     tree = shutil.copytree(ROOT, directory / "tree", ignore=LEFT_OUT)
     run(sys.executable, "-m", "build", "--sdist", "--no-isolation", "--outdir", directory, tree)
@@ -76,9 +76,9 @@ def wheel(sdist, tmp_path_factory) -> Path:
         path.write_text(path.read_text() + "\n")
     build = ("-m", "build", "--wheel", "--no-isolation", "--outdir", directory, tree)
     errors: list[str] = []
-    said = run(sys.executable, *build, more=quick_compiler.environment(), told=errors)
-    # Whoever builds Sadik for the first time takes a compiler's warning for a failure.
-    lines = (said + errors[0]).splitlines()
+    output = run(sys.executable, *build, more=quick_compiler.environment(), told=errors)
+    # A first-time builder mistakes a compiler warning for a failure.
+    lines = (output + errors[0]).splitlines()
     assert [line for line in lines if re.search(r"\.h:.* warning: ", line)] == []
     (archive,) = directory.glob("*.whl")
     return archive
@@ -101,7 +101,7 @@ def python(wheel, tmp_path_factory) -> Path:
 
 
 def test_source_distribution_has_all_that_a_build_needs(sdist):
-    """Sources of the kernels and what they include, documents, tests; no pictures, nothing that was built."""
+    """Kernel sources and their includes, documents and tests; no images and no build products."""
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     sources = [*(ROOT / "csrc").glob("*/*"), *(ROOT / "sadik").rglob("*.pxd")]
@@ -158,7 +158,7 @@ def test_installed_wheel_runs_its_compiled_modules(python, tmp_path):
     assert run(python, "-I", "-c", code, cwd=tmp_path).endswith(".so\n")
 
 
-def test_installed_command_tells_its_version(python, tmp_path):
+def test_installed_command_reports_its_version(python, tmp_path):
     """The script of the wheel starts, and is the version that was built."""
     assert run(python.parent / "sadik-node", "--version", cwd=tmp_path) == f"sadik-node {sadik.__version__}\n"
 
@@ -178,7 +178,7 @@ def test_programs_run_with_the_lowest_declared_dependencies(tmp_path):
 
 
 def test_manual_installs_from_a_repository(tmp_path):
-    """The command of the page works with a URL in it, and brings the optional parts that it names."""
+    """The page's command works with a real URL, and the package provides the extras that it names."""
     tree = shutil.copytree(ROOT, tmp_path / "tree", ignore=LEFT_OUT)
     author = ("-c", "user.name=tests", "-c", "user.email=tests@localhost")
     for words in (["init", "--quiet"], ["add", "."], [*author, "commit", "--quiet", "--message", "all"]):
@@ -225,8 +225,9 @@ int main(int count, char **names) {
 
 
 @pytest.mark.parametrize("compiler", ["gcc", "musl-gcc"])
-def test_guard_of_memory_maps_loads_with_each_c_library(tmp_path, compiler):
-    """musl loads no module that wants its thread-local data early. Debian has the compiler in musl-tools."""
+def test_mmap_guard_loads_with_each_c_library(tmp_path, compiler):
+    """musl cannot dlopen a module with initial-exec thread-local storage. Debian has musl-gcc in
+    musl-tools."""
     if shutil.which(compiler) is None:
         pytest.skip(f"{compiler} is not installed")
     (tmp_path / "guarded.c").write_text(GUARDED)

@@ -1,4 +1,4 @@
-"""Parts are found by their entry points, and each fault of a package is named."""
+"""Plugins (``parts``) are found by their entry points, and each problem of a package is reported."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from sadik.parts import INSTALLED, RESOLVERS, name_parts
 from tests.installed import installed
 
 
-def test_part_is_found_while_its_package_is_installed(tmp_path):
+def test_plugin_is_found_while_its_package_is_installed(tmp_path):
     with installed(tmp_path, {"sadik.resolvers": {"mine": "json:loads"}}):
         assert "mine" in RESOLVERS.names()
         assert RESOLVERS.load("mine") is json.loads
     assert "mine" not in RESOLVERS.names()
 
 
-def test_unknown_name_gets_the_installed_ones(tmp_path):
+def test_unknown_name_error_lists_the_installed_plugins(tmp_path):
     with (
         installed(tmp_path, {"sadik.resolvers": {"mine": "json:loads"}}),
         pytest.raises(InvalidRequest, match=r"unknown resolver 'mien'; available: .*mine"),
@@ -26,7 +26,7 @@ def test_unknown_name_gets_the_installed_ones(tmp_path):
         RESOLVERS.check("mien")
 
 
-def test_broken_part_names_its_package_and_harms_no_other(tmp_path):
+def test_broken_plugin_error_names_its_package_and_other_plugins_still_load(tmp_path):
     (tmp_path / "broken_part.py").write_text("1 / 0")
     with installed(tmp_path, {"sadik.resolvers": {"bad": "broken_part:one", "good": "json:loads"}}):
         with pytest.raises(
@@ -36,7 +36,7 @@ def test_broken_part_names_its_package_and_harms_no_other(tmp_path):
         assert RESOLVERS.load("good") is json.loads
 
 
-def test_two_packages_with_one_name_are_refused(tmp_path):
+def test_two_packages_with_the_same_plugin_name_are_refused(tmp_path):
     with (
         installed(tmp_path / "1", {"sadik.resolvers": {"mine": "json:loads"}}, "one"),
         installed(tmp_path / "2", {"sadik.resolvers": {"mine": "json:dumps"}}, "two"),

@@ -1,4 +1,4 @@
-"""Values of options as text: what is read prints as what was meant, and the rest is refused."""
+"""Option values as text: valid values round-trip through parsing and printing, and the rest are refused."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sadik.settings import Address, Setting, weakness_of_secret
         ("node-1.example.org:65535", "node-1.example.org", 65535),
     ],
 )
-def test_addresses_read_and_print_alike(text, host, port):
+def test_addresses_round_trip(text, host, port):
     assert Address.parse(text) == (host, port)
     assert str(Address.parse(text)) == text
 
@@ -70,16 +70,16 @@ def test_what_is_not_an_address_is_refused(text):
         ("host:1", "host"),
     ],
 )
-def test_url_of_a_server_is_its_address_where_one_is_expected(text, host):
-    """As people copy it from a browser."""
+def test_server_url_is_accepted_as_an_address(text, host):
+    """Users copy such URLs from a browser."""
     assert Address.parse(text, "http") == (host, 1)
 
 
 @pytest.mark.parametrize(
     "text", ["http://host:1/v1", "https://host:1", "redis://host:1", "http://host", "http://u:s3cret@host:1"]
 )
-def test_url_that_says_more_is_refused(text):
-    """Without its secret in the message."""
+def test_url_that_is_not_just_scheme_host_and_port_is_refused(text):
+    """The message must not contain the URL's password."""
     with pytest.raises(InvalidRequest, match="HOST:PORT") as caught:
         Address.parse(text, "http")
     assert "brackets" not in str(caught.value)
@@ -93,10 +93,9 @@ def test_url_that_says_more_is_refused(text):
         *("$HOME/p", "${DATA}", "/p  # the data"),
     ],
 )
-def test_path_with_what_belongs_to_its_file_is_refused(text):
-    """Cause: quotes, line ends, comments and variables of an env file made another, empty directory, and a
-    new cluster in it. Cure: such a path is refused, and can still be written.
-    """
+def test_path_with_leftover_env_file_syntax_is_refused(text):
+    """Regression: quotes, line ends, comments and variables from an env file named another, empty directory,
+    and a new cluster started in it. Such a path is now refused, but can still be written as ``./path/``."""
     with pytest.raises(
         InvalidRequest, match="data must be a path without surrounding quotes or spaces"
     ) as caught:
@@ -107,8 +106,7 @@ def test_path_with_what_belongs_to_its_file_is_refused(text):
 
 
 @given(st.text(max_size=40))
-def test_parsed_addresses_read_back(text):
-    """Whatever is accepted prints as something that means the same."""
+def test_any_accepted_address_round_trips(text):
     try:
         address = Address.parse(text)
     except InvalidRequest:
@@ -128,13 +126,13 @@ def test_parsed_addresses_read_back(text):
         ("count", 1024, "1024"),
     ],
 )
-def test_number_is_spelled_with_the_largest_unit_that_is_exact(kind, value: int, text: str) -> None:
+def test_number_is_formatted_with_the_largest_unit_that_divides_it(kind, value: int, text: str) -> None:
     """As an operator would write it, so that it can be copied from a message."""
     assert Setting(kind, "").spell(value) == text
 
 
-def test_secret_is_in_no_message() -> None:
-    """Not even a wrong one: it may be the right one of another node."""
+def test_error_message_does_not_contain_the_secret() -> None:
+    """Even an invalid secret is hidden, because it may be the valid one of another node."""
     option = Setting("secret", "", low=16, high=64)
     with pytest.raises(InvalidRequest) as refused:
         option.check(b"hunter2")
@@ -142,7 +140,7 @@ def test_secret_is_in_no_message() -> None:
 
 
 @pytest.mark.parametrize(
-    ("secret", "doubt"),
+    ("secret", "warning"),
     [
         (b"plain", ""),
         (b"plain\n", "has leading or trailing whitespace"),
@@ -152,5 +150,5 @@ def test_secret_is_in_no_message() -> None:
         (b"", ""),
     ],
 )
-def test_what_an_editor_adds_to_a_secret_is_told(secret: bytes, doubt: str) -> None:
-    assert weakness_of_secret(secret) == doubt
+def test_whitespace_and_quotes_around_a_secret_are_reported(secret: bytes, warning: str) -> None:
+    assert weakness_of_secret(secret) == warning

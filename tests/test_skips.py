@@ -30,7 +30,7 @@ def test_only_listed_skips_pass(tmp_path: Path) -> None:
     (tmp_path / "test_some.py").write_text(TESTS)
     (tmp_path / "test_file.py").write_text("import pytest\npytest.importorskip('no_such_package')\n")
     options = ["-p", "tests.conftest", "--strict-skips", "--continue-on-collection-errors", "-rsfE"]
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": str(ROOT)},
@@ -38,9 +38,9 @@ def test_only_listed_skips_pass(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert ran.returncode == 1, ran.stdout + ran.stderr
-    assert set(re.findall(r"^(?:FAILED|ERROR) (test_\S+)", ran.stdout, re.MULTILINE)) == {
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert set(re.findall(r"^(?:FAILED|ERROR) (test_\S+)", result.stdout, re.MULTILINE)) == {
         "test_file.py",
         *(f"test_some.py::test_{name}" for name in ("marked", "running", "import")),
     }
-    assert re.search(r"^SKIPPED .*feast is not installed", ran.stdout, re.MULTILINE)
+    assert re.search(r"^SKIPPED .*feast is not installed", result.stdout, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Compiled modules, and their sources on the plain twins, run a cluster in the very same way."""
+"""The compiled modules and their pure Python sources with the reference kernels run a cluster identically."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ SEED = 11
 
 def printed(program, kernels):
     environment = os.environ | {"SADIK_KERNELS": kernels, "PYTHONHASHSEED": "random"}
-    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, env=environment, capture_output=True)
-    assert done.returncode == 0, done.stderr.decode()
-    return json.loads(done.stdout)
+    result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, env=environment, capture_output=True)
+    assert result.returncode == 0, result.stderr.decode()
+    return json.loads(result.stdout)
 
 
 @pytest.mark.parametrize(

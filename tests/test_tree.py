@@ -1,6 +1,6 @@
-"""The rules of the tree: layers, forbidden imports, twins, sizes, wire codes. What we care about is a test.
+"""Architecture rules of the source tree: layers, forbidden imports, kernel twins, file sizes, wire codes.
 
-Sources are read, not run, so a rule also holds where no test goes. A finding says file, line and rule.
+The sources are parsed, not run, so a rule also covers untested code. A finding names file, line and rule.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ CSRC = ROOT / "csrc"
 PYTHON_BESIDE = (ROOT / "tests", ROOT / "benchmarks", ROOT / "docs")
 KERNELS = sorted(path.stem for path in CSRC.rglob("*.pyx"))
 
-# A component imports those before it; `comms` and `storage` do not know each other, nor `node` and `client`.
+# A component may import those before it. `comms` and `storage` are independent, as are `node` and `client`.
 LAYERS = (
     *("sources", "errors", "ids", "parts", "plurals", "shell", "arguments", "decoding", "settings", "config"),
     *("kernels", "env", "metrics"),
@@ -48,13 +48,14 @@ LAYERS = (
     "cli",
     *("testing", "pytest_plugin"),
 )
-STRANGERS = ({"comms", "storage"}, {"node", "client"})
+INDEPENDENT = ({"comms", "storage"}, {"node", "client"})
 # `sim` is beside the server, not part of it; the public package shows the libraries only.
-CLIENT_MAY = ("causality", "hashing", "comms.messages", "members.layout")
+CLIENT_IMPORTS = ("causality", "hashing", "comms.messages", "members.layout")
 PUBLIC = ("causality", "hashing", "storage", "client", "errors", "ids")
 
 EVENT_LOOP = ("asyncio", "aiohttp", "uvloop")
-# Folders whose files may all import it, and single files. One line each: names need not tell it.
+# The folders and single files that may import the event loop. Each is listed, because its name need not show
+# it.
 EVENT_LOOP_FILES = (
     *("api/*", "commands/*", "client/*", "cli/*", "sim/*", "testing/control.py"),
     "env/awaiting.py",
@@ -146,7 +147,7 @@ OUTSIDE_CALLS = (
     "np.random",
     "numpy.random",
 )
-NO_NOUNS = ("utils", "util", "helpers", "helper", "common", "manager", "misc", "tools")
+VAGUE_NAMES = ("utils", "util", "helpers", "helper", "common", "manager", "misc", "tools")
 LINES_MAX = 600
 
 
@@ -222,21 +223,21 @@ def allowed(source: str, target: str) -> bool:
         return True
     if here == "":
         return there in (*PUBLIC, "sources")
-    if {here, there} in STRANGERS:
+    if {here, there} in INDEPENDENT:
         return False
     if here == "client" and LAYERS.index(there) >= LAYERS.index("causality"):
-        return any(f"{target}.".startswith(f"sadik.{name}.") for name in CLIENT_MAY)
+        return any(f"{target}.".startswith(f"sadik.{name}.") for name in CLIENT_IMPORTS)
     return LAYERS.index(there) < LAYERS.index(here)
 
 
 def test_every_component_has_its_layer():
-    """A new folder says where it belongs before anything imports it."""
+    """A new folder must be assigned a layer before anything imports it."""
     found = {component_of(module_of(path)) for path in SOURCES} - {""}
     assert found <= set(LAYERS), f"no layer is given for {sorted(found - set(LAYERS))}"
 
 
-def test_imports_run_one_way():
-    """Who may know whom is the architecture; a single import the other way ends it."""
+def test_imports_follow_the_layers():
+    """A single import in the wrong direction would break the layering."""
     findings = []
     for path in [*SOURCES, *PACKAGE.rglob("*.pxd")]:
         for line, target in imports_of(path):
@@ -271,7 +272,7 @@ def test_imports_run_one_way():
     ],
 )
 def test_layer_rule_itself(source, target, verdict):
-    """The judge is judged: a rule that accepts everything would find nothing for ever."""
+    """Test the rule, because one that accepted everything would never fail."""
     assert allowed(source, target) is verdict
 
 
@@ -293,7 +294,7 @@ def test_import_walk_sees_every_spelling(tmp_path, monkeypatch):
     ]
 
 
-CIRCLES = (
+ALLOWED_CYCLES = (
     {"sadik.node.coordinator.batches", "sadik.node.coordinator.updates"},
     {"sadik.node.coordinator.quorum_tracker", "sadik.node.coordinator.unanswered"},
     {
@@ -304,29 +305,35 @@ CIRCLES = (
 """Modules that name each other's types. Each set is small enough to be read as one."""
 
 
-def circles_of(imports: dict[str, set[str]]) -> list[set[str]]:
+def import_cycles(imports: dict[str, set[str]]) -> list[set[str]]:
     """The sets of modules that import each other, directly or through others."""
     reached: dict[str, set[str]] = {}
     for start in imports:
         seen: set[str] = set()
-        left = [start]
-        while left:
-            news = imports[left.pop()] - seen
-            seen |= news
-            left += news
+        pending = [start]
+        while pending:
+            unseen = imports[pending.pop()] - seen
+            seen |= unseen
+            pending += unseen
         reached[start] = seen
-    circles = [{other for other in reached[one] if one in reached[other]} for one in imports]
-    return [circle for number, circle in enumerate(circles) if circle and circle not in circles[:number]]
+    cycles = [{other for other in reached[module] if module in reached[other]} for module in imports]
+    return [cycle for number, cycle in enumerate(cycles) if cycle and cycle not in cycles[:number]]
 
 
-def test_circles_of_imports_stay_small():
+def test_import_cycles_stay_small():
     """Imports for type checking count: a reader has to follow them, too."""
     paths = {module_of(path): path for path in SOURCES if path.suffix == ".py"}
     imports = {
         name: {target for _, target in imports_of(path)} & paths.keys() - {name}
         for name, path in paths.items()
     }
-    report([f"these import each other: {sorted(one)}" for one in circles_of(imports) if one not in CIRCLES])
+    report(
+        [
+            f"these import each other: {sorted(cycle)}"
+            for cycle in import_cycles(imports)
+            if cycle not in ALLOWED_CYCLES
+        ]
+    )
 
 
 def test_folders_of_the_core_and_of_the_features_form_no_cycle():
@@ -337,23 +344,23 @@ def test_folders_of_the_core_and_of_the_features_form_no_cycle():
             folder = ".".join(module_of(path).split(".")[:3])
             targets = {".".join(target.split(".")[:3]) for _, target in imports_of(path)}
             imports.setdefault(folder, set()).update(targets - {folder})
-    assert circles_of({folder: targets & imports.keys() for folder, targets in imports.items()}) == []
+    assert import_cycles({folder: targets & imports.keys() for folder, targets in imports.items()}) == []
 
 
-def test_circle_rule_itself():
-    assert circles_of({"a": {"b"}, "b": {"c"}, "c": {"b"}, "d": {"a"}}) == [{"b", "c"}]
+def test_cycle_rule_itself():
+    assert import_cycles({"a": {"b"}, "b": {"c"}, "c": {"b"}, "d": {"a"}}) == [{"b", "c"}]
 
 
-def test_files_of_the_event_loop_exist():
-    """A name that no file has any more would let the next file of that name in."""
+def test_entries_of_the_event_loop_allowlist_exist():
+    """A stale entry would exempt the next file with that name."""
     names = [name_of(path) for path in SOURCES]
     assert [
         pattern for pattern in EVENT_LOOP_FILES if not any(fnmatch(name, pattern) for name in names)
     ] == []
 
 
-def test_only_shells_know_the_event_loop():
-    """Everything else is synchronous and runs to completion: its invariants hold at every await."""
+def test_only_allowlisted_files_import_the_event_loop():
+    """All other code is synchronous and runs to completion, so its invariants hold at every await."""
     report(
         [
             f"sadik/{name_of(path)}:{line}: {module} is for the files in EVENT_LOOP_FILES only"
@@ -366,23 +373,23 @@ def test_only_shells_know_the_event_loop():
 
 
 def may_touch_outside(path: Path, module: str) -> bool:
-    """``env`` is the outside; beside it each exception has its reason."""
+    """Only ``env`` may use clocks, randomness, threads and sockets. Each exception has its reason below."""
     component = component_of(module_of(path))
     return (
         component == "env"
-        # The synchronous client runs its event loop in a thread; a client has no simulated twin.
+        # The synchronous client runs its event loop in a thread; the client is not simulated.
         or (component == "client" and module in ("threading", "time", "concurrent", "socket"))
-        # Seeded generators are what the simulator is about; test_simulator_draws_from_seeds looks closer.
+        # The simulator is built on seeded generators; test_simulator_draws_from_seeds checks the seeding.
         or (component == "sim" and module == "random")
-        # Campaigns are outside of the worlds that they run: in several processes, whose seconds they count.
+        # Campaigns run outside the simulations, in several processes, and measure wall-clock time.
         or (
             name_of(path) in ("sim/profiles/run.py", "sim/profiles/sweep.py")
             and module in ("time", "concurrent")
         )
         or (name_of(path) == "sim/campaign/campaign.py" and module == "time")
-        # Studies spread over processes likewise.
+        # Studies also use several processes.
         or (name_of(path) == "study/interface.py" and module == "concurrent")
-        # Which keeps both out of the worlds.
+        # The simulated loop imports these in order to keep them out of simulations.
         or (name_of(path) == "sim/runtime/loop.py" and module in ("socket", "threading"))
         # An engine's sync must work on a real thread.
         or (name_of(path) == "testing/suites/engine.py" and module == "concurrent")
@@ -391,8 +398,8 @@ def may_touch_outside(path: Path, module: str) -> bool:
     )
 
 
-def test_python_starts_python_in_one_way():
-    """``PYTHON`` keeps the working directory off the path of further processes."""
+def test_python_subprocesses_are_started_with_the_shared_command():
+    """``PYTHON`` keeps the working directory off ``sys.path`` in child processes."""
     words = (ast.List, ast.Tuple)
     found = [
         f"sadik/{name_of(path)}:{item.lineno}: begin the command with PYTHON of env/imports.py"
@@ -404,8 +411,9 @@ def test_python_starts_python_in_one_way():
     assert found == []
 
 
-def test_time_and_chance_come_from_env():
-    """One seed replays a cluster only while nobody else reads a clock, draws a number or starts a thread."""
+def test_time_and_randomness_come_from_env():
+    """A seed replays a cluster only if no other code reads a clock, draws a random number or starts a
+    thread."""
     findings = []
     for path in SOURCES:
         for line, module in imports_of(path):
@@ -417,11 +425,11 @@ def test_time_and_chance_come_from_env():
         if component_of(module_of(path)) == "env":
             continue
         for item in ast.walk(tree_of(path)):
-            # Studies draw from one function, which wants a seed.
+            # Studies get their random generator from one function, which requires a seed.
             is_seeded = name_of(path) == "study/interface.py"
             if isinstance(item, ast.Attribute) and dotted(item).endswith(OUTSIDE_CALLS) and not is_seeded:
                 findings.append(f"sadik/{name_of(path)}:{item.lineno}: {dotted(item)} belongs to env/")
-            # The shells may look into /proc and at what the operator names; data goes through Files.
+            # The outer layers may open /proc and files that the operator names; data goes through Files.
             # `sources` reads the code itself, before `env` can be imported.
             opens = isinstance(item, ast.Call) and dotted(item.func) == "open"
             if opens and component_of(module_of(path)) not in ("api", "cli", "testing", "sources"):
@@ -447,8 +455,8 @@ def test_simulator_draws_from_seeds():
     report(findings)
 
 
-def test_builtin_hash_places_nothing():
-    """hash() of bytes and text is salted per process: two nodes would disagree, and a restart with itself."""
+def test_builtin_hash_is_used_only_in_dunder_hash():
+    """hash() of bytes and text is salted per process, so it differs between nodes and across restarts."""
     findings = []
     for path in SOURCES:
         tree = tree_of(path)
@@ -482,8 +490,8 @@ def test_no_error_is_swallowed():
     report(findings)
 
 
-def test_errors_of_decoding_are_caught_together():
-    """``msgspec`` has several for bytes of others, and each alone would leave a way past it."""
+def test_msgspec_errors_are_caught_as_decode_errors():
+    """``msgspec`` raises several error types for untrusted bytes, and catching only one would miss others."""
     report(
         [
             f"sadik/{name_of(path)}:{item.lineno}: catch DECODE_ERRORS (sadik/decoding.py)"
@@ -498,8 +506,8 @@ def test_errors_of_decoding_are_caught_together():
     )
 
 
-def test_nothing_strays_into_the_top_of_the_tree():
-    """Whoever opens the repository sees its few parts, and no screenshot or log that a commit took along."""
+def test_repository_root_has_no_stray_files():
+    """The root has only a few known entries, and no screenshot or log that was committed by accident."""
     listed = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=False)
     if listed.returncode != 0:
         pytest.skip("not a git checkout")
@@ -515,16 +523,20 @@ def test_short_suite_covers_every_package():
     assert packages <= set(re.findall(r"tests/(\w+)", suite[1]))
 
 
-def test_file_names_are_nouns_of_the_field():
-    """A drawer for everything is where a design ends."""
+def test_no_file_has_a_vague_name():
+    """Catch-all modules such as ``utils`` erode the design."""
     everything = [*SOURCES, *CSRC.glob("*/*"), *(ROOT / "tests").rglob("*.py")]
     report(
-        [f"{path.relative_to(ROOT)}: not a noun of the field" for path in everything if path.stem in NO_NOUNS]
+        [
+            f"{path.relative_to(ROOT)}: not a noun of the field"
+            for path in everything
+            if path.stem in VAGUE_NAMES
+        ]
     )
 
 
-def test_no_file_grows_in_silence():
-    """Past 600 lines the top of the file says why."""
+def test_long_files_explain_their_length():
+    """A file over 600 lines must say why at its top."""
     report(
         [
             f"{path.relative_to(ROOT)}: {count} lines; split it, or say at its top why over {LINES_MAX} lines"
@@ -540,7 +552,7 @@ SECTIONS = ("Args:", "Attributes:", "Returns:", "Yields:", "Raises:")
 """Headings of a docstring's parts."""
 
 
-def fault_of_docstring(text: str) -> str:
+def docstring_violation(text: str) -> str:
     """The rule that a docstring breaks, or nothing."""
     lines = inspect.cleandoc(text).splitlines()
     if lines and lines[0] in SECTIONS:
@@ -559,7 +571,7 @@ def test_docstrings_begin_with_a_sentence():
         for item in ast.walk(tree_of(path)):
             if not isinstance(item, DOCUMENTED):
                 continue
-            if fault := fault_of_docstring(ast.get_docstring(item) or ""):
+            if fault := docstring_violation(ast.get_docstring(item) or ""):
                 findings.append(f"{name}:{item.body[0].lineno}: {fault}")
     report(findings)
 
@@ -574,11 +586,11 @@ def test_docstrings_begin_with_a_sentence():
     ],
 )
 def test_docstring_rule_itself(text, fault):
-    assert fault_of_docstring(text) == fault
+    assert docstring_violation(text) == fault
 
 
-def test_nothing_is_left_for_later():
-    """What is not done is an issue, not a comment."""
+def test_sources_have_no_todo_comments():
+    """Unfinished work belongs in an issue, not in a comment."""
     marks = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
     report(
         [
@@ -590,11 +602,11 @@ def test_nothing_is_left_for_later():
     )
 
 
-def test_tests_never_sleep_and_hope():
-    """A sleep is a race lost slowly. Only a loop may sleep, between two looks at what it waits for.
+def test_tests_sleep_only_in_polling_loops():
+    """A fixed sleep is a race condition. Only a loop may sleep, between two checks of its condition.
 
-    In ``tests/sim``, ``tests/slow_links`` and ``tests/network.py`` time is a number, and sleeping is how it
-    goes on. The nemesis of real processes sleeps for as long as its faults last.
+    In ``tests/sim``, ``tests/slow_links`` and ``tests/network.py`` time is simulated, and sleeping advances
+    it. The nemesis of real processes sleeps for as long as its faults last.
     """
     findings = []
     for path in sorted((ROOT / "tests").rglob("*.py")):
@@ -641,7 +653,7 @@ def decides(path: Path) -> bool:
 
 
 def test_compiled_modules_say_so():
-    """A reader who changes such a file must build again, or Python goes on with the compiled one."""
+    """After changing such a file one must rebuild it, so the docstring says that it is compiled."""
     report(
         [
             f"sadik/{name_of(source)}: say in its docstring: This module is compiled (``{path.name}``)"
@@ -652,8 +664,7 @@ def test_compiled_modules_say_so():
     )
 
 
-def test_kernels_are_named_once():
-    """The folder and the list that picks the twins agree."""
+def test_kernel_list_matches_the_kernel_sources():
     assert sorted(kernels.NAMES) == KERNELS
     assert set(kernels.NAMES) <= set(kernels.__all__)
 
@@ -708,15 +719,15 @@ def members_of(definition: ast.ClassDef) -> list[str]:
 def differences(reference: object, native: object, names: list[str]) -> Iterator[str]:
     """Compare the named members of two modules or classes: presence, parameter names, integer values."""
     for name in names:
-        promised, found = getattr(reference, name, None), getattr(native, name, None)
-        if get_origin(promised):
+        expected, found = getattr(reference, name, None), getattr(native, name, None)
+        if get_origin(expected):
             continue  # Only annotations use a type alias.
         if not hasattr(native, name):
             yield f"{name} is missing"
-        elif isinstance(promised, int) and found != promised:
-            yield f"{name} is {found}, not {promised}"
-        elif inspect.isfunction(promised) and not name.startswith("__"):
-            wanted, taken = (list(inspect.signature(one).parameters) for one in (promised, found))
+        elif isinstance(expected, int) and found != expected:
+            yield f"{name} is {found}, not {expected}"
+        elif inspect.isfunction(expected) and not name.startswith("__"):
+            wanted, taken = (list(inspect.signature(function).parameters) for function in (expected, found))
             if taken != wanted:
                 yield f"{name} takes {taken}, not {wanted}"
 
@@ -797,7 +808,7 @@ def test_rule_on_helpers_of_kernels_itself(source, is_found):
     assert any(uses_beyond_interfaces(ast.parse(source))) is is_found
 
 
-def test_kernels_know_errors_and_each_other_s_classes_only():
+def test_kernels_import_no_io_and_little_of_sadik():
     """A kernel takes buffers and numbers: no file, clock, socket or logger. Of Sadik it imports the errors,
     the shared types and the checks of arguments, and cimports the classes of other kernels.
     """
@@ -835,7 +846,8 @@ LIBRARIES = {
 
 @pytest.mark.parametrize("module", LIBRARIES)
 def test_library_needs_no_server(module):
-    """Who wants a ring in a notebook loads no server. The names are taken too, as they come lazily."""
+    """Using a ring in a notebook loads no server code. The names are imported too, because they load
+    lazily."""
     code = f"from {module} import {LIBRARIES[module]}\nimport sys\nprint('\\n'.join(sys.modules))"
     result = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
@@ -854,8 +866,8 @@ def error_classes() -> list[type[errors.SadikError]]:
     ]
 
 
-def test_wire_codes_are_words_clients_can_tell_apart():
-    """A code is for ever. Those that make Redis clients retry, redirect or load scripts are taken."""
+def test_wire_codes_are_uppercase_words_that_redis_has_not_reserved():
+    """Codes never change. Those that make Redis clients retry, redirect or load scripts are reserved."""
     taken = {
         "MOVED",
         "ASK",
@@ -872,22 +884,29 @@ def test_wire_codes_are_words_clients_can_tell_apart():
         assert item.code not in taken, item
 
 
-def test_classes_of_one_code_are_kin():
-    """One code, one meaning: only a narrower case may share it. ERR says nothing and is everyone's."""
-    for one in error_classes():
+def test_error_classes_that_share_a_code_are_related():
+    """A code has one meaning, so only narrower cases may share it. The generic ERR is exempt."""
+    for error_class in error_classes():
         for other in error_classes():
-            if one.code == other.code != "ERR":
-                assert issubclass(one, other) or issubclass(other, one) or kin(one, other), (one, other)
+            if error_class.code == other.code != "ERR":
+                assert (
+                    issubclass(error_class, other)
+                    or issubclass(other, error_class)
+                    or share_code_by_inheritance(error_class, other)
+                ), (error_class, other)
 
 
-def kin(one: type[errors.SadikError], other: type[errors.SadikError]) -> bool:
+def share_code_by_inheritance(error_class: type[errors.SadikError], other: type[errors.SadikError]) -> bool:
     """Both take the code from the same parent."""
-    return any(base.__dict__.get("code") == one.code for base in set(one.__mro__) & set(other.__mro__))
+    return any(
+        base.__dict__.get("code") == error_class.code
+        for base in set(error_class.__mro__) & set(other.__mro__)
+    )
 
 
-def test_every_option_is_read_by_somebody():
-    """An option that nothing reads is a promise that is not kept."""
-    # `insecure` does its whole work where the configuration is checked.
+def test_every_option_is_read_by_the_code():
+    """An option that nothing reads would silently have no effect."""
+    # `insecure` is used only by the validation of the configuration.
     readers = [path for path in SOURCES if name_of(path) not in ("config.py", "settings.py")]
     read = {
         item.attr for path in readers for item in ast.walk(tree_of(path)) if isinstance(item, ast.Attribute)
@@ -944,7 +963,7 @@ def test_rule_on_test_files_itself(source, is_found):
 
 
 def test_coroutines_are_run_without_a_plugin():
-    """asyncio.run in the test says what happens; a plugin's loop, policy and warnings are its own."""
+    """asyncio.run in the test is explicit, whereas a plugin brings its own loop, policy and warnings."""
     report(
         [
             f"{path.relative_to(ROOT)}:{item.lineno}: {dotted(item)}"

@@ -17,7 +17,7 @@ def releases() -> dict[str, str]:
     """The version of each released commit, the latest first."""
     found = [RELEASE.fullmatch(heading) for heading in HEADINGS[1:]]
     assert all(found), f"each section of CHANGELOG.md but the first names its commit: {HEADINGS}"
-    return {one[2]: one[1] for one in found}
+    return {match[2]: match[1] for match in found}
 
 
 def numbers(version: str) -> list[int]:

@@ -87,7 +87,7 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         return sum(node["report"]["exact"]["owned"] for node in nodes if node["report"])
 
     count = len(first.document("GET", "/v1/buckets")["buckets"])
-    wait_until(lambda: partitions_with_leader() == 16 * count, 30, "each partition has one owner")
+    wait_until(lambda: partitions_with_leader() == 16 * count, 30, "each partition has one leader")
     with Browser(tmp_path) as page:
         page.size(1280, 900)
         page.open(address(first))

@@ -121,7 +121,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
     """Poll, because a real process has no event to wait for from outside."""
     end = time.monotonic() + 10
     while not condition():
-        assert time.monotonic() < end, "it does not come to pass"
+        assert time.monotonic() < end, "the condition did not become true"
         time.sleep(0.02)
 
 

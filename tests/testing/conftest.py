@@ -1,4 +1,4 @@
-"""One cluster for all tests that leave it whole."""
+"""One cluster shared by all tests that leave it healthy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whom nodes of a test's cluster see."""
+"""Which members a node of a test cluster sees as alive."""
 
 from __future__ import annotations
 

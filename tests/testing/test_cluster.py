@@ -1,4 +1,4 @@
-"""Clusters for the tests of programs: what a test sees of them, and of the faults that it gives them."""
+"""``sadik.testing.Cluster`` for users' tests: its interface, and its fault injection."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ def test_without_a_cluster():
 """
 
 
-def test_projects_that_need_no_cluster_pay_nothing(tmp_path: Path) -> None:
+def test_pytest_plugin_imports_nothing_heavy_without_a_cluster(tmp_path: Path) -> None:
     """pytest imports every plugin that is installed, each time it starts."""
     (tmp_path / "test_project.py").write_text(PROJECT)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:asyncio", "-p", "no:hypothesispytest"]
     command += ["-p", "no:anyio", "-p", "no:xdist", "-p", "no:benchmark"]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.deep
@@ -47,7 +47,7 @@ def test_fixture_gives_a_cluster_that_serves(sadik_cluster: Cluster) -> None:
 
 @pytest.mark.deep
 def test_kill_and_restart(shared: Cluster) -> None:
-    """A node keeps its data and its addresses; one that was killed by other means counts as well."""
+    """A node keeps its data and its addresses. A node that was killed externally can be restarted too."""
     shared.client.put("kept", b"1")
     n1, n2, n3 = shared.nodes.values()
     before = n2.resp, n2.http
@@ -66,7 +66,7 @@ def test_kill_and_restart(shared: Cluster) -> None:
 
 
 @pytest.mark.deep
-def test_wrong_use_is_named(shared: Cluster) -> None:
+def test_misuse_raises_clear_errors(shared: Cluster) -> None:
     with pytest.raises(InvalidRequest, match="unknown node 'n4'; available: n1, n2, n3"):
         shared.kill("n4")
     with pytest.raises(InvalidRequest, match="more than one side"):
@@ -79,19 +79,19 @@ def test_wrong_use_is_named(shared: Cluster) -> None:
 
 
 @pytest.mark.deep
-def test_directory_that_cannot_be_used_is_named_and_nobody_is_killed(tmp_path: Path) -> None:
-    """A node that was never started has no process. One that is not there yet is made."""
+def test_unusable_directory_is_reported_and_no_process_is_killed(tmp_path: Path) -> None:
+    """A node that was never started has no process to kill. A missing directory is created."""
     (tmp_path / "file").write_text("")
     program = "import sys; from sadik.testing import Cluster; Cluster(1, directory=sys.argv[1]); print('ok')"
     for directory, expected in (("new/one", "ok\n"), ("file", "")):
-        ran = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", program, tmp_path / directory],
             capture_output=True,
             text=True,
             timeout=120,
-            # Should it kill its process group, that is not the tests'.
+            # If the program killed its process group, that must not be the group of the tests.
             start_new_session=True,
         )
-        assert ran.returncode == int(not expected), ran
-        assert ran.stdout == expected
-    assert "FileExistsError" in ran.stderr
+        assert result.returncode == int(not expected), result
+        assert result.stdout == expected
+    assert "FileExistsError" in result.stderr

@@ -1,4 +1,4 @@
-"""Nodes that see only whom a test lets them see."""
+"""Network partitions in a test cluster."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ def test_split_and_heal(shared: Cluster) -> None:
     n1, n2, n3 = shared.nodes.values()
     shared.split("n1")
     assert [up(node) for node in (n1, n2, n3)] == [["n1"], ["n2", "n3"], ["n2", "n3"]]
-    alone = redis.Redis(port=int(n1.resp.rpartition(":")[2]), retry=None)
-    with alone, pytest.raises(redis.ResponseError, match="1 of 2 replicas can be reached"):
-        alone.set("key", "1")
+    isolated = redis.Redis(port=int(n1.resp.rpartition(":")[2]), retry=None)
+    with isolated, pytest.raises(redis.ResponseError, match="1 of 2 replicas can be reached"):
+        isolated.set("key", "1")
     shared.split(["n1", "n2"], "n3")
     assert [up(node) for node in (n1, n2, n3)] == [["n1", "n2"], ["n1", "n2"], ["n3"]]
     shared.heal()
@@ -25,8 +25,7 @@ def test_split_and_heal(shared: Cluster) -> None:
 
 
 @pytest.mark.deep
-def test_restart_within_a_split(shared: Cluster) -> None:
-    """The network does not heal because a process starts."""
+def test_network_partition_persists_across_a_restart(shared: Cluster) -> None:
     shared.split("n1")
     shared.restart("n1")
     n1, n2, _ = shared.nodes.values()

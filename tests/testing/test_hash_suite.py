@@ -35,11 +35,11 @@ def good(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()[:16]
 
 
-def of_the_process(data: bytes) -> bytes:
+def process_dependent(data: bytes) -> bytes:
     return good(b"%d" % os.getpid() + data)
 
 
-def of_a_prefix(data: bytes) -> bytes:
+def prefix_only(data: bytes) -> bytes:
     return good(data[:256])
 
 
@@ -55,7 +55,7 @@ def widened(data: bytes) -> bytes:
     return good(good(data)[:3])
 
 
-def of_a_checksum(data: bytes) -> bytes:
+def from_checksum(data: bytes) -> bytes:
     return good(zlib.crc32(data).to_bytes(4, "big"))
 
 
@@ -78,7 +78,7 @@ def shrinking(data: bytes) -> bytes:
 _last = [b""]
 
 
-def remembering(data: bytes) -> bytes:
+def stateful(data: bytes) -> bytes:
     before, _last[0] = _last[0], data
     return good(data + before[:1] if len(data) == 100 else data)
 
@@ -87,9 +87,9 @@ def remembering(data: bytes) -> bytes:
     ("wrong", "claim", "arguments"),
     [
         (shrinking, HashSuite.test_every_length_gives_16_bytes, ()),
-        (remembering, HashSuite.test_digest_depends_on_no_earlier_call, ()),
-        (of_the_process, HashSuite.test_another_process_gets_the_same_digests, None),
-        (of_a_prefix, HashSuite.test_every_byte_and_the_length_count, ()),
+        (stateful, HashSuite.test_digest_depends_on_no_earlier_call, ()),
+        (process_dependent, HashSuite.test_another_process_gets_the_same_digests, None),
+        (prefix_only, HashSuite.test_every_byte_and_the_length_count, ()),
         (padding, HashSuite.test_every_byte_and_the_length_count, ()),
         (hexadecimal, HashSuite.test_regular_keys_are_spread_evenly, ("numbers",)),
         (widened, HashSuite.test_first_half_tells_keys_apart, ("numbers",)),
@@ -107,7 +107,7 @@ def test_suite_catches_a_wrong_hash(tmp_path, wrong, claim, arguments):
 
 
 @pytest.mark.parametrize(
-    ("wrong", "half"), [(of_a_checksum, "first"), (repeated, "first"), (weak_second_half, "second")]
+    ("wrong", "half"), [(from_checksum, "first"), (repeated, "first"), (weak_second_half, "second")]
 )
 def test_suite_catches_32_bits_of_entropy(wrong, half):
     with pytest.raises(AssertionError, match=f"(?s)has 64 bits of entropy.*collide in the {half} half"):

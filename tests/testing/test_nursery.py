@@ -38,8 +38,8 @@ def test_nodes_end_with_their_test() -> None:
         os.close(descriptor)
 
 
-def test_a_nursery_that_has_ended_starts_nothing(tmp_path: Path) -> None:
-    """Whoever asks is told, and does not wait for a node that never comes."""
+def test_a_dead_nursery_raises_on_start(tmp_path: Path) -> None:
+    """The caller gets an error instead of waiting forever for a node."""
     nursery = Nursery()
     nursery._process.kill()
     nursery._process.wait()
@@ -50,10 +50,11 @@ def test_a_nursery_that_has_ended_starts_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.deep
-def test_a_node_that_cannot_start_ends_alone_and_its_log_says_why(
+def test_a_node_that_cannot_start_exits_alone_and_logs_the_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next one starts, and each gets only what is its own, whatever modules lie around."""
+    """The next node still starts with its own socket and log, and ignores modules in the working
+    directory."""
     (tmp_path / "random.py").write_text("raise SystemExit('not this one')")
     monkeypatch.chdir(tmp_path)
     nursery = Nursery()

@@ -1,4 +1,4 @@
-"""How ``sadik.testing`` hands out the conformance suites."""
+"""How ``sadik.testing`` exports the conformance suites."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from sadik.testing.suites.rules import BrokenRule, checks
 
 def test_clusters_need_no_pytest():
     code = "import sys; sys.modules['pytest'] = None; from sadik.testing import *; Cluster"
-    ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert ended.returncode == 0, ended.stderr
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.parametrize("name", sadik.testing._SUITES)

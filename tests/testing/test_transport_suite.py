@@ -72,13 +72,13 @@ class TestWrapping(TransportSuite):
 
     @pytest.fixture(autouse=True)
     def _installed(self, tmp_path):
-        point = "tests.testing.test_transport_suite:Inverting"
-        with installed(tmp_path, {"sadik.transports": {self.name: point}}):
+        entry_point = "tests.testing.test_transport_suite:Inverting"
+        with installed(tmp_path, {"sadik.transports": {self.name: entry_point}}):
             yield
 
 
 class WithoutPort(Tcp):
-    """Returns a server that does not tell its port."""
+    """Returns a server that does not report its port."""
 
     async def listen(self, address, protocol):
         server = _Delegating(await super().listen(address, protocol))
@@ -87,7 +87,7 @@ class WithoutPort(Tcp):
 
 
 class Stealing(Transport):
-    """Takes the path of a listener that lives."""
+    """Takes over the socket path of a live listener."""
 
     has_paths = True
 
@@ -99,7 +99,7 @@ class Stealing(Transport):
 
 
 class Timid(Stealing):
-    """Does not take the path of a listener that has died."""
+    """Does not reuse the socket path of a dead listener."""
 
     async def listen(self, address, protocol):
         with contextlib.ExitStack() as undo:
@@ -115,8 +115,8 @@ class Silent(Tcp):
             await super().connect(address, protocol)
 
 
-class _Between(asyncio.Protocol):
-    """Passes on all but the pauses of writing, and changes the bytes."""
+class _Interposer(asyncio.Protocol):
+    """Forwards everything except flow control callbacks, and transforms the bytes."""
 
     def __init__(self, protocol, change):
         self._above, self._change = protocol(), change
@@ -133,7 +133,7 @@ class Unbounded(Tcp):
     change = staticmethod(bytes)
 
     async def connect(self, address, protocol):
-        await super().connect(address, partial(_Between, protocol, self.change))
+        await super().connect(address, partial(_Interposer, protocol, self.change))
 
 
 class Garbling(Unbounded):
@@ -164,8 +164,11 @@ class Garbling(Unbounded):
 def test_suite_catches_a_wrong_transport(tmp_path, wrong, rule, claim):
     suite = TransportSuite()
     suite.name, suite.patience_s = "wrong", 1.0
-    point = f"tests.testing.test_transport_suite:{wrong.__name__}"
-    with installed(tmp_path, {"sadik.transports": {"wrong": point}}), tempfile.TemporaryDirectory() as short:
+    entry_point = f"tests.testing.test_transport_suite:{wrong.__name__}"
+    with (
+        installed(tmp_path, {"sadik.transports": {"wrong": entry_point}}),
+        tempfile.TemporaryDirectory() as short,
+    ):
         address = Address.parse_peer(f"wrong://{short}/s" if wrong.has_paths else "wrong://127.0.0.1:0")
         with pytest.raises(BrokenRule) as caught:
             claim(suite, lambda: address)

@@ -1,11 +1,11 @@
-"""A model of types that converge (docs/inside/decisions/0015), run on random schedules and with planted bugs.
+"""A model of the CRDTs (docs/inside/decisions/0015), run on random schedules and with planted bugs.
 
-One key holds a counter and elements on three replicas; a fourth node stands in. Each increment is a number
-that occurs once, and a total is the tuple of those it contains: what is lost or counted twice can be named.
+One key holds a counter and elements on three replicas; a fourth node is a fallback. Each increment is a
+unique number, and a total is the tuple of the increments it contains, so a lost or doubled one is identified.
 
-The model is stricter than the node where a SET meets a later increment that its coordinator had not heard
-of: here the SET is repeated above it, there their clocks decide. It leaves out totals inside elements,
-HyperLogLogs, and that a fold's boundary is that of the newest increment in it.
+The model is stricter than the node where a SET meets a later increment that its coordinator had not seen: the
+model repeats the SET with a higher timestamp, whereas in the node their clocks decide. The model omits totals
+inside elements, HyperLogLogs, and that a fold's boundary is that of the newest increment in it.
 """
 
 from __future__ import annotations
@@ -17,33 +17,36 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-QUIET = 30  # A series may be extended for so long after its last increment. The horizon is further away.
-SKEW = 8  # Clocks differ by so much.
-REPLICAS, STAND_IN = (0, 1, 2), 3
+QUIET = 30  # How long after its last increment a series may be extended. The horizon is longer.
+SKEW = 8  # The maximum clock skew.
+REPLICAS, FALLBACK = (0, 1, 2), 3
 ELEMENTS = "abcdefgh"
 
 
 @dataclass(frozen=True)
 class Key:
-    """What a node holds of the key. ``heard`` is no part of it: it tells the laws who knew of what."""
+    """A node's state of the key. ``heard`` is ghost state: it tells the laws which operations were seen."""
 
-    flushed_at: int = 0  # The stamp of the newest SET or DEL.
-    expiry: tuple = (0, 0)  # The stamp of the newest EXPIRE, and the time it set; 0 is never.
+    flushed_at: int = 0  # The timestamp of the newest SET or DEL.
+    expiry: tuple = (0, 0)  # The timestamp of the newest EXPIRE, and the time it set; 0 is never.
     kind: tuple = (0, "")  # The newest creation of a collection, and its type.
-    lasting: bool = False  # Some part of it had no expiry, or a later one: it is remembered to the horizon.
-    fold: tuple = (0, ())  # A stamp, and the increments of all series that ended up to it.
-    series: dict = field(default_factory=dict)  # (actor, first stamp): last stamp, increments.
-    elements: dict = field(default_factory=dict)  # Element: {actor: seen}, {(actor, stamp): is an add}.
+    lasting: bool = False  # Some part had no expiry, or a later one, so the key is kept until the horizon.
+    fold: tuple = (0, ())  # A timestamp, and the increments of all series that ended by then.
+    series: dict = field(default_factory=dict)  # (actor, first timestamp): last timestamp, increments.
+    elements: dict = field(default_factory=dict)  # Element: {actor: seen}, {(actor, timestamp): is an add}.
     heard: frozenset = frozenset()
 
     def cleared_at(self, now):
-        """What began at or below it is gone."""
-        called, at = self.expiry
-        return max(self.flushed_at, max(at, called) if called >= self.flushed_at and 0 < at <= now else 0)
+        """Everything that began at or before this timestamp is deleted."""
+        expire_timestamp, at = self.expiry
+        return max(
+            self.flushed_at,
+            max(at, expire_timestamp) if expire_timestamp >= self.flushed_at and 0 < at <= now else 0,
+        )
 
     def count(self, now):
         cleared_at = self.cleared_at(now)
-        series = [all_ for (_, first), (_, all_) in self.series.items() if first > cleared_at]
+        series = [increments for (_, first), (_, increments) in self.series.items() if first > cleared_at]
         return sorted(sum(series, self.fold[1] if self.fold[0] > cleared_at else ()))
 
     def members(self, now):
@@ -55,7 +58,7 @@ class Key:
         }
 
     def began(self):
-        """When the newest of what a floor can end began."""
+        """The timestamp of the newest series start or add, which a SET or DEL must exceed to clear it."""
         adds = [dot[1] for _, dots in self.elements.values() for dot, is_add in dots.items() if is_add]
         return max([first for _, first in self.series] + adds, default=0)
 
@@ -73,7 +76,7 @@ class Key:
 
 
 def merged_element(left, right, bug):
-    """The merge of version sets: a dot that one side lacks and has seen is gone."""
+    """Merge two version sets: a dot that one side has seen but lacks is dropped."""
     (seen, dots), (other_seen, other_dots) = left, right
     both = dots.keys() & other_dots.keys()
     kept = {dot: add for dot, add in dots.items() if dot in both or dot[1] > other_seen.get(dot[0], 0)}
@@ -111,7 +114,7 @@ def merged(left, right, bug=""):
 
 @dataclass
 class Event:
-    """An operation as its client knows it, and what had surely reached its coordinator by then."""
+    """An operation as its client sees it, and the operations that its coordinator had certainly seen."""
 
     what: str
     stamp: int
@@ -124,12 +127,12 @@ class Cluster:
     def __init__(self, seed, bug=""):
         self.random, self.bug = random.Random(seed), bug
         self.now, self.horizon, self.actors, self.wounded = 1000, 0, 0, None
-        self.keys = {node: Key() for node in (*REPLICAS, STAND_IN)}
+        self.keys = {node: Key() for node in (*REPLICAS, FALLBACK)}
         self.disk = dict(self.keys)
         self.clock = dict.fromkeys(self.keys, 0)
         self.actor = {node: self.draw() for node in self.keys}
         self.sent, self.events, self.count, self.certain = [], {}, 0, frozenset()
-        # Runs differ: how often messages arrive at once, and how often all begins anew.
+        # Runs vary in how often messages arrive immediately, and how often the key is reset.
         self.arrives = self.random.choice([0.3, 0.5, 0.8])
         self.resets = self.random.choice([0, 0, 0.02, 0.05])
 
@@ -138,7 +141,8 @@ class Cluster:
         return self.actors
 
     def stamp(self, node):
-        """Greater than all this node knows, and different on each node, as (stamp, actor) is."""
+        """A timestamp above all that this node has seen, and unique across nodes, as (timestamp, actor)
+        is."""
         least = max(self.clock[node], self.now + self.random.randint(-SKEW, SKEW)) + 1
         self.clock[node] = least + (node - least) % 4
         return self.clock[node]
@@ -148,14 +152,14 @@ class Cluster:
         self.clock[node] = max(self.clock[node], self.keys[node].timestamp_max())
 
     def exchange(self):
-        """Everybody hears of everything, and has it on disk. The stand-in gives its hints back."""
+        """Full anti-entropy: all nodes converge and sync to disk, and the fallback hands off its hints."""
         for node in (*self.keys, *self.keys):
             self.take(node, self.keys[(node - 1) % len(self.keys)])
         self.disk, self.wounded, self.sent, self.horizon = dict(self.keys), None, [], self.now - SKEW
         self.certain = self.keys[0].heard
 
     def reach(self, node, answers=True):
-        """The coordinator sends what it holds; who can be reached answers with what it holds itself."""
+        """The coordinator sends its state, and each reachable node answers with its own state."""
         reached = [node]
         for other in self.keys:
             if other != node and self.random.random() < self.arrives:
@@ -168,12 +172,12 @@ class Cluster:
         return reached
 
     def operate(self, what, detail=None):
-        node = self.random.choice([*REPLICAS, *REPLICAS, STAND_IN])
+        node = self.random.choice([*REPLICAS, *REPLICAS, FALLBACK])
         number = self.count = self.count + 1
         event = self.events[number] = Event(what, 0, frozenset(), detail)
         before, is_set = self.certain, what == "reset" and self.random.random() < 0.5  # Else it is a DEL.
         is_blind = is_set or what in ("increment", "add")
-        if not is_blind:  # These need the old value: a read of R first.
+        if not is_blind:  # These need the old value, so they do a quorum read first.
             if len(set(self.reach(node)) & set(REPLICAS)) < 2:
                 del self.events[number]
                 return
@@ -182,7 +186,7 @@ class Cluster:
                     *self.random.choice([("increment", None), ("add", detail if what == "remove" else "a")])
                 )
         for attempt in range(4):
-            if attempt:  # Who has heard of an attempt that is hidden does not know of the next one.
+            if attempt:  # A node that has seen a hidden attempt has not thereby seen the retry.
                 del self.events[number]
                 number = self.count = self.count + 1
                 self.events[number] = event
@@ -217,7 +221,8 @@ class Cluster:
                 continue
             if is_set or not is_blind or first > key.cleared_at(event.stamp):
                 break
-            # Dead on arrival: what has expired becomes a floor, so that nothing can revive this attempt.
+            # The attempt is already expired. Turn the expiry into a flush timestamp, so that nothing can
+            # revive it.
             self.take(node, Key(flushed_at=key.cleared_at(event.stamp)))
             self.events[-number] = Event("floor", event.stamp, frozenset())
         else:
@@ -230,7 +235,7 @@ class Cluster:
             self.certain |= {number}
 
     def increment(self, node, number, timestamp):
-        """Extend the series of this run that is alive and young, or begin one."""
+        """Extend this actor's series if it is live and recent, or start a new one."""
         key, actor = self.keys[node], self.actor[node]
         young = [
             name
@@ -254,7 +259,7 @@ class Cluster:
         self.keys[node] = replace(key, elements=key.elements | {name: written}, lasting=True)
 
     def crash(self, node):
-        """What was not synced is gone. Two such losses at once may lose what W=2 has acknowledged."""
+        """Lose the unsynced state. Only one node at a time, because two losses may lose a write with W=2."""
         if self.wounded not in (None, node):
             self.exchange()
         self.wounded, self.certain = node, frozenset()
@@ -264,17 +269,18 @@ class Cluster:
             self.actor[node] = self.draw()
 
     def forget(self, node):
-        """Each node by itself, at any time: fold, drop floors and tombstones below the horizon."""
+        """Purge on one node, at any time: fold series, and drop flush timestamps and tombstones below the
+        horizon."""
         key, upto = self.keys[node], self.horizon - QUIET
         if self.bug == "a fold takes what is young":
             upto = self.now
         if upto > key.fold[0]:
             cleared_at = key.cleared_at(upto)
             ended = {name: value for name, value in key.series.items() if value[0] <= upto}
-            all_ = sum((value[1] for name, value in sorted(ended.items()) if name[1] > cleared_at), ())
+            increments = sum((value[1] for name, value in sorted(ended.items()) if name[1] > cleared_at), ())
             if ended:
                 old = key.fold[1] if key.fold[0] > cleared_at else ()
-                key = replace(key, fold=(upto, tuple(sorted(old + all_))))
+                key = replace(key, fold=(upto, tuple(sorted(old + increments))))
                 key = replace(
                     key, series={name: key.series[name] for name in key.series.keys() - ended.keys()}
                 )
@@ -311,11 +317,13 @@ class Cluster:
             self.disk[node] = self.keys[node]
         elif dice < 0.85:
             self.crash(self.wounded if self.wounded is not None and self.random.random() < 0.7 else node)
-        elif dice < 0.87:  # Hints are delivered to the disk of a replica and removed; or a partition moves.
+        elif (
+            dice < 0.87
+        ):  # Hints are delivered to the disk of a replica and removed; or a partition is rebalanced.
             target = self.random.choice([other for other in REPLICAS if other != node])
             self.take(target, self.keys[node])
             self.disk[target] = self.keys[target]
-            if node == STAND_IN or self.random.random() < 0.3:
+            if node == FALLBACK or self.random.random() < 0.3:
                 self.certain = frozenset()
                 self.keys[node] = self.disk[node] = Key()
                 self.actor[node] = self.draw()
@@ -326,7 +334,7 @@ class Cluster:
                 self.forget(node)
 
     def broken_law(self):
-        """After a last exchange: the first law that does not hold, or nothing."""
+        """Converge, and return the first law that does not hold; empty if all hold."""
         self.exchange()
         now = self.now = max(self.now, *self.clock.values()) + 1
         views = [(key.count(now), sorted(key.members(now)), key.kind) for key in self.keys.values()]
@@ -336,14 +344,14 @@ class Cluster:
         if len(set(count)) < len(count) or not set(count) <= self.events.keys():
             return "counted twice"
         events = self.events
-        resets = [one for one, event in events.items() if event.what in ("reset", "floor")]
+        resets = [number for number, event in events.items() if event.what in ("reset", "floor")]
         expiries = [
-            one for one, event in events.items() if event.detail and event.what in ("expire", "reset")
+            number for number, event in events.items() if event.detail and event.what in ("expire", "reset")
         ]
 
-        def survives(one):
-            """Acknowledged, and began after every SET, DEL and expiry."""
-            event = events[one]
+        def survives(number):
+            """Whether the operation was acknowledged, and began after every SET, DEL and expiry."""
+            event = events[number]
             return (
                 event.acknowledged
                 and all(reset in event.known for reset in resets)
@@ -353,19 +361,21 @@ class Cluster:
                 )
             )
 
-        def is_gone(one):
-            return any(events[reset].acknowledged and one in events[reset].known for reset in resets)
+        def is_gone(number):
+            return any(events[reset].acknowledged and number in events[reset].known for reset in resets)
 
-        for one in [one for one, event in events.items() if event.what == "increment"]:
-            if survives(one) and one not in count:
+        for number in [number for number, event in events.items() if event.what == "increment"]:
+            if survives(number) and number not in count:
                 return "an increment is lost"
-            if is_gone(one) and one in count:
+            if is_gone(number) and number in count:
                 return "an increment came back"
         for name in ELEMENTS:
-            adds = [one for one, event in events.items() if (event.what, event.detail) == ("add", name)]
-            removes = [one for one, event in events.items() if (event.what, event.detail) == ("remove", name)]
+            adds = [number for number, event in events.items() if (event.what, event.detail) == ("add", name)]
+            removes = [
+                number for number, event in events.items() if (event.what, event.detail) == ("remove", name)
+            ]
             unseen = [add for add in adds if not any(add in events[remove].known for remove in removes)]
-            if name not in members and any(survives(one) for one in unseen):
+            if name not in members and any(survives(number) for number in unseen):
                 return "an add is lost"
             done = [remove for remove in removes if events[remove].acknowledged]
             if name in members and all(is_gone(a) or any(a in events[r].known for r in done) for a in adds):
@@ -405,8 +415,8 @@ def test_laws_hold_in_many_schedules():
         ("a SET stays below what it replaces", "an increment came back"),
     ],
 )
-def test_laws_notice(bug, law):
-    """Each rule of the decision is needed: without it some schedule breaks the law that it is there for."""
+def test_laws_catch_each_planted_bug(bug, law):
+    """Each rule of the decision is needed: without it some schedule breaks the law that it protects."""
     assert any(run(seed, bug) == law for seed in range(400))
 
 
@@ -416,41 +426,42 @@ def view(key, now):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_merge_laws(seed):
-    """What nodes hold in the middle of a run merges to the same in any order and grouping, however often."""
+    """Merging the nodes' mid-run states is commutative, associative and idempotent."""
     cluster = Cluster(seed)
     for _ in range(60):
         cluster.step()
-    one, two, three, four = cluster.keys.values()
+    first, second, third, fourth = cluster.keys.values()
     now = max(cluster.clock.values())
-    left = merged(merged(one, two), merged(three, four))
-    right = merged(four, merged(merged(three, one), merged(two, four)))
+    left = merged(merged(first, second), merged(third, fourth))
+    right = merged(fourth, merged(merged(third, first), merged(second, fourth)))
     assert view(left, now) == view(right, now) == view(merged(left, right), now)
     assert merged(left, left) == left
-    assert merged(one, two) == merged(two, one)
+    assert merged(first, second) == merged(second, first)
 
 
 def test_one_owner_is_not_enough_to_fold():
-    """One owner adds the total of an ended run to its own. A replica has a later total of that run: it counts
-    again. No choice of the owner helps, only the certainty that everybody has heard of the last total.
-    """
+    """One node adds the total of an ended series to its own. A replica has a later total of that series,
+    which is then counted again. No choice of the folding node helps; all nodes must have seen the last
+    total."""
     ended, owner = (1, 10), (2, 30)
     early = Key(series={ended: (11, (1, 2))})
     late = Key(series={ended: (12, (1, 2, 3))})
     folded = Key(series={owner: (30, (1, 2))})  # The version set has seen (1, 11), not (1, 12).
     assert merged(folded, late).count(40) == [1, 1, 2, 2, 3]
-    # The rule of the decision: by the horizon the owner has the last total, and the fold hides all up to it.
+    # The decision's rule: by the horizon the folding node has the last total, and the fold hides all up to
+    # it.
     folded = Key(fold=(20, tuple(merged(early, late).count(40))))
     assert merged(merged(folded, late), early).count(40) == [1, 2, 3]
 
 
-def test_an_expiry_ends_what_it_has_seen_whatever_the_stamps():
-    """A fast clock has stamped an increment and an element at 120, and the EXPIRE that follows sets 110."""
+def test_an_expiry_clears_what_it_has_seen_whatever_the_timestamps():
+    """A fast clock gave an increment and an element the timestamp 120, and the following EXPIRE sets 110."""
     key = Key(expiry=(121, 110), series={(1, 120): (120, (1,))}, elements={"a": ({1: 120}, {(1, 120): True})})
     assert (key.count(100), key.members(100)) == ([1], {"a"})
     assert (key.count(110), key.members(110)) == ([], set())
 
 
-def test_two_types_of_a_split_resolve_the_same_way():
+def test_conflicting_types_resolve_the_same_way_in_any_merge_order():
     """The later creation wins; a DEL that is later than both leaves no type."""
     sides = [Key(kind=(10, "set")), Key(kind=(14, "hash")), Key(kind=(12, "zset"))]
     for order in itertools.permutations(sides):

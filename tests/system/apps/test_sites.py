@@ -94,7 +94,7 @@ def test_only_requests_in_flight_fail_when_a_node_dies_and_a_site_is_cut_off(con
 
     def wait_for_progress():
         before = {step_id: len(found) for step_id, found in results.items()}
-        wait_until(lambda: all(len(results[step]) > before[step] + 10 for step in steps), 30, "all go on")
+        wait_until(lambda: all(len(results[step]) > before[step] + 10 for step in steps), 30, "all progress")
 
     with ThreadPoolExecutor(len(steps)) as pool:
         threads = [pool.submit(repeat, step_id) for step_id in steps]

@@ -36,7 +36,7 @@ class ExactRound(Round):
         stepped_node.prepare(node)
 
     async def _exercise(self, seconds: float) -> None:
-        await asyncio.to_thread(wait_until, self._make_strong, READY_S, "database 0 is exact")
+        await asyncio.to_thread(wait_until, self._make_strong, READY_S, "database 0 is strongly consistent")
         findings, is_over = Findings(f"r{self.number}:"), threading.Event()
         path = self.cluster.directory / "counter"
         path.write_text("0")
