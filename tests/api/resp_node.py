@@ -99,7 +99,7 @@ class NoLinks(Links):
         """No link is open."""
 
     def _open(self, dial: Dial, attempt: int) -> None:
-        raise AssertionError("a node that is alone dials nobody")
+        raise AssertionError("a standalone node must not dial a peer")
 
 
 class FakeTransport(asyncio.Transport):

@@ -48,7 +48,7 @@ class Scenario:
     """The current users, and all credentials that were ever issued."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
-        self.one = cluster
+        self.nodes = cluster
         self.rng = rng
         self.users: dict[str, ModelUser] = {}
         self.passwords: list[tuple[str, str]] = [("ann", "never a password")]
@@ -57,7 +57,7 @@ class Scenario:
         self.drawn: set[str] = set()
 
     async def order(self, entry: str, **members: object) -> dict[str, str]:
-        server = self.one.lives[entry].server
+        server = self.nodes.lives[entry].server
         assert server is not None
         answer = await user_routes.apply_order(server.logins, msgspec.convert(members, user_routes.UserOrder))
         drawn = {answer[kind] for kind in ("password", "token") if kind in answer}
@@ -102,14 +102,14 @@ class Scenario:
     async def check(self, entry: str) -> None:
         """Try every credential at one node."""
         for name, password in self.passwords:
-            client = self.one.connect(entry)
+            client = self.nodes.connect(entry)
             model_user = self.users.get(name)
             is_right = model_user is not None and model_user.password == password
             reply = await client.call(b"AUTH", name.encode(), password.encode())
             assert (reply == OK) == is_right, (entry, name, password, reply)
             if model_user is not None and is_right:
                 self.clients.append((name, client))
-        server = self.one.lives[entry].server
+        server = self.nodes.lives[entry].server
         assert server is not None
         for token in self.tokens:
             user: User | None = server.logins.by_token(token.encode())

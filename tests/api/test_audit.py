@@ -61,7 +61,7 @@ def test_changes_over_http_are_audited_without_passwords(audit: Audit) -> None:
 
     run_http(scenario, secret=SECRET)
     events = audit()
-    assert [(one["user"], one["change"], one["outcome"]) for one in events] == [
+    assert [(event["user"], event["change"], event["outcome"]) for event in events] == [
         ("default", "POST /v1/users", "done"),
         ("default", "PUT /v1/buckets/b", "done"),
         ("default", "POST /v1/layout/stage", "done"),
@@ -85,7 +85,7 @@ def test_flushes_and_config_set_are_audited(audit: Audit) -> None:
 
     asyncio.run(scenario())
     events = audit()
-    assert [one["change"] for one in events] == ["FLUSHDB"] * 100 + ["CONFIG SET"]
+    assert [event["change"] for event in events] == ["FLUSHDB"] * 100 + ["CONFIG SET"]
     assert events[0]["given"] == {"buckets": ["shop"]}
     assert events[100]["given"] == {"slowlog-max-len": "7"}
 
@@ -94,4 +94,4 @@ def test_change_that_may_have_been_applied_is_audited_as_unknown(audit: Audit) -
     for failure in (Unavailable("lost", maybe_applied=True), Unavailable("down"), InvalidRequest("no")):
         with pytest.raises(type(failure)), audited("ann", "h:1", "FLUSHDB", dict):
             raise failure
-    assert [one["outcome"] for one in audit()] == ["unknown"]
+    assert [event["outcome"] for event in audit()] == ["unknown"]

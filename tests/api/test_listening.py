@@ -14,22 +14,22 @@ from sadik.settings import Address
 
 
 class AcceptedProtocol(asyncio.Protocol):
-    def __init__(self, came: asyncio.Queue[asyncio.BaseTransport]) -> None:
-        self.connection_made = came.put_nowait
+    def __init__(self, arrivals: asyncio.Queue[asyncio.BaseTransport]) -> None:
+        self.connection_made = arrivals.put_nowait
 
 
 class AcceptedConnections:
     """A protocol factory that collects the connections that a listener has accepted."""
 
     def __init__(self) -> None:
-        self.came: asyncio.Queue[asyncio.BaseTransport] = asyncio.Queue()
+        self.arrivals: asyncio.Queue[asyncio.BaseTransport] = asyncio.Queue()
 
     def __call__(self) -> asyncio.Protocol:
-        return AcceptedProtocol(self.came)
+        return AcceptedProtocol(self.arrivals)
 
     async def meet(self, count: int) -> list[asyncio.BaseTransport]:
         async with asyncio.timeout(10):
-            return [await self.came.get() for _ in range(count)]
+            return [await self.arrivals.get() for _ in range(count)]
 
 
 def connect_clients(listener: Listener, count: int) -> list[socket.socket]:
@@ -53,7 +53,7 @@ def test_hundred_clients_are_accepted_within_a_few_turns() -> None:
         clients = connect_clients(listener, 100)
         for _ in range(10):
             await asyncio.sleep(0)
-        assert accepted.came.qsize() == 100
+        assert accepted.arrivals.qsize() == 100
         listener.close()
         await close_all(*clients, *await accepted.meet(100))
 
@@ -97,7 +97,7 @@ def test_closed_listener_releases_its_port() -> None:
         with pytest.raises(ConnectionResetError):
             late.recv(1)
         await close_all(late)
-        assert accepted.came.empty()
+        assert accepted.arrivals.empty()
 
     uvloop.run(scenario())
 

@@ -51,17 +51,17 @@ def test_quorums_are_those_of_the_bucket(
 
 
 def test_partition_counts_as_its_worst_bucket_and_refusals_are_averaged() -> None:
-    found = health_with_down(layout_of(nodes_of(3)), 2, buckets=(DEFAULT, BucketProperties(w=3)))
-    assert found == DataHealth(0, 0, 64, 0, 0.5)
+    actual = health_with_down(layout_of(nodes_of(3)), 2, buckets=(DEFAULT, BucketProperties(w=3)))
+    assert actual == DataHealth(0, 0, 64, 0, 0.5)
 
 
 def test_fallbacks_replace_replicas_that_are_down() -> None:
     """Requests are served even for a partition without a quorum of primaries."""
     layout = layout_of(nodes_of(6))
-    found = health_with_down(layout, 4, 5)
+    actual = health_with_down(layout, 4, 5)
     replicas_up = [sum(number not in (4, 5) for number in row) for row in layout.assignment.tolist()]
-    assert found == DataHealth(replicas_up.count(3), replicas_up.count(2), replicas_up.count(1), 0, 0)
-    assert all(found[:3])
+    assert actual == DataHealth(replicas_up.count(3), replicas_up.count(2), replicas_up.count(1), 0, 0)
+    assert all(actual[:3])
 
 
 def test_majority_is_counted_in_each_site() -> None:
@@ -82,9 +82,9 @@ def test_writes_go_to_old_and_new_replicas_during_rebalancing() -> None:
     state.committed(state.plan())
     assert state.layout.step == COPYING
     number = state.layout.all_nodes.index(new.node)
-    found = health_with_down(state.layout, number, buckets=(BucketProperties(w=3),))
-    assert found.reads_refused == 0
-    assert 0 < found.without_quorum < 64
+    actual = health_with_down(state.layout, number, buckets=(BucketProperties(w=3),))
+    assert actual.reads_refused == 0
+    assert 0 < actual.without_quorum < 64
 
 
 def test_cluster_without_a_layout_serves_nothing() -> None:

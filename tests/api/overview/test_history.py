@@ -41,8 +41,8 @@ class NodeHistory:
 async def work(nodes: Cluster, histories: dict[str, NodeHistory], steps: int) -> None:
     """Each node serves ten requests per second, which take 2 ms each."""
     for _ in range(steps * STEP_MS // 1000):
-        for one in histories.values():
-            one.seconds.observe(0.002, 10)
+        for node_history in histories.values():
+            node_history.seconds.observe(0.002, 10)
         await nodes.pass_s(1)
 
 
@@ -51,7 +51,7 @@ def test_history_survives_the_crash_and_restart_of_a_node() -> None:
         async with Cluster(3, exchange_interval_ms=0) as nodes:
             histories = {name: NodeHistory(nodes, name) for name in nodes.names}
             await work(nodes, histories, 4)
-            documents = [one.history.document() for one in histories.values()]
+            documents = [node_history.history.document() for node_history in histories.values()]
             for document in documents:
                 assert document["per_second"][-2:] == pytest.approx([30] * 2, rel=0.15)
                 assert document["per_second"][0] is document["p99_ms"][0] is None
@@ -78,8 +78,8 @@ def test_history_survives_the_crash_and_restart_of_a_node() -> None:
             assert ("up", "n3") in [
                 (mark["kind"], mark["name"]) for mark in histories["n1"].history.document()["marks"]
             ]
-            for one in histories.values():
-                one.stop()
+            for node_history in histories.values():
+                node_history.stop()
 
     run(scenario())
 

@@ -71,7 +71,7 @@ def test_commands_that_run_again_count_once() -> None:
     assert [request.operation for request in requests] == ["set", *["get"] * 20, "delete"]
 
 
-def test_tap_is_removed_without_a_trace() -> None:
+def test_tap_leaves_no_hooks_behind() -> None:
     async def scenario() -> None:
         async with running() as world:
             batcher, executor = world.server.batcher, world.server.executor

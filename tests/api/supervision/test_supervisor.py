@@ -72,7 +72,7 @@ def test_single_process_directory_scales_up_and_down_again(tmp_path: Path) -> No
             # The rate limit keeps the rebalancing going until the node is killed.
             node.options = [*options(count), "--move-rate-max", "1KiB"]
             node.start()
-            wait_until(lambda: node.layout()["version"] == version, TIMEOUT_S, "the move has begun")
+            wait_until(lambda: node.layout()["version"] == version, TIMEOUT_S, "rebalancing has begun")
             with Load([node], b"load%d" % count, rate=300) as load:
                 load.wait_for(50)
                 assert node.layout()["step"] == "copying"

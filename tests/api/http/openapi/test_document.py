@@ -297,25 +297,28 @@ def backups() -> list[Case]:
     ]
     good.insert(0, Case(Route.LINES, "DELETE", 204, "upload=u"))
     result = [*good, *(Case(route, "PATCH", 405) for route in BACKUPS)]
-    for one in good:
+    for case in good:
         result += [
-            replace(one, status=400, query="nonsense=1"),
-            replace(one, status=401, authorized=False),
-            replace(one, status=404, standalone=True),
-            replace(one, status=500, fault=CorruptRecord("crc")),
-            replace(one, status=503, fault=Unavailable("too few replicas")),
+            replace(case, status=400, query="nonsense=1"),
+            replace(case, status=401, authorized=False),
+            replace(case, status=404, standalone=True),
+            replace(case, status=500, fault=CorruptRecord("crc")),
+            replace(case, status=503, fault=Unavailable("too few replicas")),
         ]
-        if one.method == "POST":
+        if case.method == "POST":
             result += [
-                replace(one, status=408, body=None, announced=5),
-                replace(one, status=413, body=None, announced=1 << 40),
-                replace(one, status=415, headers={}),
-                replace(one, status=417, headers={**one.headers, "Expect": "a miracle"}),
+                replace(case, status=408, body=None, announced=5),
+                replace(case, status=413, body=None, announced=1 << 40),
+                replace(case, status=415, headers={}),
+                replace(case, status=417, headers={**case.headers, "Expect": "a miracle"}),
                 replace(
-                    one, status=501, body=None, headers={**one.headers, "Transfer-Encoding": "gzip, chunked"}
+                    case,
+                    status=501,
+                    body=None,
+                    headers={**case.headers, "Transfer-Encoding": "gzip, chunked"},
                 ),
             ]
-    result += [replace(one, status=507, fault=StorageFull("full")) for one in good[-2:]]
+    result += [replace(case, status=507, fault=StorageFull("full")) for case in good[-2:]]
     faults = ((409, WrongType()), (422, LimitReached("a value")))
     return [*result, *(replace(good[-1], status=status, fault=fault) for status, fault in faults)]
 
@@ -329,11 +332,11 @@ def traces() -> list[Case]:
         Case(Route.TRACE, "DELETE", 204, named),
     ]
     result = [good[0], replace(good[0], status=409), *good[1:], Case(Route.TRACE, "PATCH", 405)]
-    for one in good:
+    for case in good:
         result += [
-            replace(one, status=400, query="nonsense=1"),
-            replace(one, status=401, authorized=False),
-            replace(one, status=404, standalone=True),
+            replace(case, status=400, query="nonsense=1"),
+            replace(case, status=401, authorized=False),
+            replace(case, status=404, standalone=True),
         ]
     return result + bad_bodies({Route.TRACE: order})
 

@@ -391,11 +391,11 @@ def test_consumer_groups_and_field_expiries_round_trip():
     async def test(host):
         setup = b"""HSET h a 1 b 2|HPEXPIREAT h 4000000000000 FIELDS 1 a|XADD s 1-1 f 1|XADD s 2-1 f 2
             |XGROUP CREATE s g 0|XREADGROUP GROUP g ann COUNT 1 STREAMS s >"""
-        await host.run(b"a", [one.split() for one in setup.split(b"|")])
+        await host.run(b"a", [line.split() for line in setup.split(b"|")])
         for _ in range(2):
             await host.lines.write(b"b", await host.exported(b"a"))
         queries = b"HPEXPIRETIME h FIELDS 2 a b|XPENDING s g - + 9|XREADGROUP GROUP g bob STREAMS s >"
-        expiries, pending, new = await host.run(b"b", [one.split() for one in queries.split(b"|")])
+        expiries, pending, new = await host.run(b"b", [line.split() for line in queries.split(b"|")])
         assert (expiries, pending) == ([4 * 10**12, -1], [[b"1-1", b"ann", 0, 1]])
         assert dict(new) == {b"s": [[b"2-1", [b"f", b"2"]]]}
 

@@ -367,7 +367,7 @@ class Scripted:
 
 
 def test_missed_quorums_are_reported_per_operation() -> None:
-    """ "Refused" and "unknown" are different outcomes, and each operation has its own."""
+    """A refusal and an unknown outcome are different replies, and each operation gets its own."""
 
     async def scenario() -> None:
         async with running_held() as world:

@@ -107,7 +107,7 @@ LOCAL = "127.0.0.1"
 
 
 @pytest.mark.parametrize(
-    ("places", "host", "addresses"),
+    ("node_addresses", "host", "addresses"),
     [
         pytest.param(
             [(f"{LOCAL}:7382", "a:1"), (f"{LOCAL}:7382", "b:1")], LOCAL, [f"{LOCAL}:7382"], id="defaults"
@@ -145,11 +145,11 @@ LOCAL = "127.0.0.1"
     ],
 )
 def test_map_lists_only_addresses_that_the_client_can_use(
-    places: list[tuple[str, ...]], host: str, addresses: list[str]
+    node_addresses: list[tuple[str, ...]], host: str, addresses: list[str]
 ) -> None:
     async def scenario() -> None:
-        named = {f"n{number}": texts for number, texts in enumerate(places, 1)}
-        async with slot_cluster(len(places), places=named) as cluster:
+        named = {f"n{number}": texts for number, texts in enumerate(node_addresses, 1)}
+        async with slot_cluster(len(node_addresses), places=named) as cluster:
             assert [
                 master.endpoint for master in cluster.server("n1").cluster.map_of(b"0", host).masters
             ] == addresses
@@ -159,8 +159,8 @@ def test_map_lists_only_addresses_that_the_client_can_use(
 
 def test_machines_with_default_addresses_serve_all_keys() -> None:
     async def scenario() -> None:
-        places = {name: (f"{LOCAL}:7382", f"{name}.example:7381") for name in ("n1", "n2")}
-        async with slot_cluster(2, places=places) as cluster:
+        node_addresses = {name: (f"{LOCAL}:7382", f"{name}.example:7381") for name in ("n1", "n2")}
+        async with slot_cluster(2, places=node_addresses) as cluster:
             for name in cluster.names:
                 client = cluster.client(name)
                 assert [await client.call(b"SET", b"%d" % number, b"v") for number in range(20)] == [OK] * 20
