@@ -41,13 +41,13 @@ def test_blocking_types_support_python_container_syntax(sync_client):
 def test_blocking_and_async_types_have_the_same_methods():
     """Names, parameters, and what help() shows."""
     for name in ("Counter", "Set", "Map", "SortedSet", "List", "Queue"):
-        async_class, sync_client = (
+        async_class, sync_class = (
             getattr(lists if name in vars(lists) else types, name),
             getattr(sync_types, f"Sync{name}"),
         )
         for call, method in inspect.getmembers(async_class, inspect.isfunction):
             if call.startswith("_") or call in ("items", "pages"):
                 continue
-            own = getattr(sync_client, call)
+            own = getattr(sync_class, call)
             assert inspect.signature(own) == inspect.signature(method), (name, call)
             assert own.__doc__ == method.__doc__

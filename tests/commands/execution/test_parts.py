@@ -1,4 +1,4 @@
-"""Commands with more keys than one batch may take."""
+"""Commands with more keys than fit into one batch."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.api.resp_node import OK, array, bulk, command, configuration, running
 from tests.commands.messages import fill_disk_after_one_commit
 from tests.node.cluster import Cluster, run
 
-SMALL = configuration(resp={"batch_operations_max": 2100})
-"""Batches that hold less than the commands here."""
+SMALL_BATCHES = configuration(resp={"batch_operations_max": 2100})
+"""A configuration whose batches are smaller than the commands of these tests."""
 KEYS = [b"k%d" % number for number in range(3000)]
 PAIRS = [word for key in KEYS for word in (key, b"v" + key)]
 
@@ -32,11 +32,11 @@ def test_a_command_may_name_thousands_of_keys(operations_max: int) -> None:
     asyncio.run(scenario())
 
 
-def test_a_long_command_lets_others_have_their_turn() -> None:
-    """In one piece an MSET of 100,000 keys took seconds, and the other nodes took this one for down."""
+def test_long_command_yields_to_other_clients() -> None:
+    """Unsplit, an MSET of 100,000 keys took seconds, and the other nodes considered this one down."""
 
     async def scenario() -> None:
-        async with running(SMALL) as world:
+        async with running(SMALL_BATCHES) as world:
             client, other = world.connect(), world.connect()
             client.send(command(b"MSET", *PAIRS) + command(b"GET", KEYS[-1]))
             await asyncio.sleep(0)
@@ -48,9 +48,9 @@ def test_a_long_command_lets_others_have_their_turn() -> None:
     asyncio.run(scenario())
 
 
-def test_a_long_command_within_exec_is_done_in_its_place() -> None:
+def test_long_command_within_exec_keeps_its_order() -> None:
     async def scenario() -> None:
-        async with running(SMALL) as world:
+        async with running(SMALL_BATCHES) as world:
             client = world.connect()
             commands = [(b"SET", KEYS[7], b"before"), (b"MSET", *PAIRS), (b"GET", KEYS[7]), (b"DEL", *KEYS)]
             for words in ((b"MULTI",), *commands):
@@ -61,16 +61,16 @@ def test_a_long_command_within_exec_is_done_in_its_place() -> None:
     asyncio.run(scenario())
 
 
-def test_what_fails_in_the_middle_says_what_may_be_done() -> None:
+def test_failure_midway_says_that_earlier_parts_may_have_been_applied() -> None:
     async def scenario() -> None:
-        async with running(SMALL) as world:
+        async with running(SMALL_BATCHES) as world:
             client = world.connect()
             assert await client.call(b"MSET", *PAIRS) == OK
             fill_disk_after_one_commit(world.node)
             assert await client.call(b"DEL", *KEYS) == (
                 b"-OOM the disk is full; writes to the other keys may have been applied\r\n"
             )
-            # Here nothing was done before it.
+            # This time the first part fails, so nothing was applied.
             assert await client.call(b"DEL", *reversed(KEYS)) == b"-OOM the disk is full\r\n"
 
     asyncio.run(scenario())
@@ -93,8 +93,10 @@ def test_a_long_command_without_a_quorum_says_that_nothing_was_done() -> None:
     ("head", "each", "read"),
     [("HSET k", "m{} {}", "HGET"), ("ZADD k NX", "{} m{}", "ZSCORE")],
 )
-def test_a_part_has_what_belongs_to_its_elements(sadik: Harness, head: str, each: str, read: str) -> None:
-    """A score stands before its member, a value behind its field."""
+def test_splitting_keeps_each_element_with_its_value_or_score(
+    sadik: Harness, head: str, each: str, read: str
+) -> None:
+    """A score precedes its member, whereas a value follows its field."""
     elements = " ".join(each.format(number, number) for number in range(3000))
     assert sadik(*f"{head} {elements}".split()) == b":3000\r\n"
     for number in (0, 1023, 1024, 2999):
@@ -103,7 +105,7 @@ def test_a_part_has_what_belongs_to_its_elements(sadik: Harness, head: str, each
 
 def test_a_long_command_is_counted_once_and_refused_as_a_whole() -> None:
     async def scenario() -> None:
-        async with running(SMALL) as world:
+        async with running(SMALL_BATCHES) as world:
             client = world.connect()
             too_long = bytes(world.node.config.limits.value_bytes_max + 1)
             refused = await client.call(b"MSET", *PAIRS, b"last", too_long)

@@ -27,7 +27,7 @@ def new_load(clock=now_ns):
 
 
 class Server:
-    """A request is the time of its arrival."""
+    """A simulated server. Each request is represented by its arrival time."""
 
     def __init__(self, timeout_s, window=4):
         self.load = new_load()
@@ -105,7 +105,7 @@ def test_a_burst_of_patient_clients_is_served_in_order():
     run(scenario())
 
 
-def test_slow_answers_close_the_window_only_at_a_busy_node_and_not_for_ever():
+def test_slow_replies_close_the_window_only_at_a_busy_node_and_only_temporarily():
     async def scenario():
         server = Server(60)
         for request in range(8):
@@ -122,7 +122,7 @@ def test_slow_answers_close_the_window_only_at_a_busy_node_and_not_for_ever():
 
 
 class Owner:
-    """Drives a queue by hand, with a clock of its own. A request is a number."""
+    """Drives a queue manually, with its own clock. Each request is a number."""
 
     def __init__(self, waiting=0, node=None):
         self.now_ns, self.left, self.work, self.refused, self.calls = 9000 * MS, (), {}, [], 0
@@ -155,7 +155,7 @@ class Owner:
         return self.take()[0] == -2
 
     def room(self):
-        """Fill the window, and count the requests that it has taken."""
+        """Fill the window, and return the number of requests that it accepted."""
         taken = 0
         while self.queue.has_room() and taken < 999:
             self.queue.enter(object(), 1, 0)
@@ -168,7 +168,9 @@ class Owner:
     [(1, 3, 0, False), (11, 4, 0, True), (12, 4, 0, False), (1, 4, 7, True), (1, 4, 8, False)],
 )
 @in_virtual_time
-async def test_shedding_takes_many_departures_and_a_quarter_of_the_work(served_work, left, waiting, sheds):
+async def test_shedding_starts_after_enough_abandoned_requests_and_a_quarter_of_the_work(
+    served_work, left, waiting, sheds
+):
     owner = Owner(1 + left + waiting)
     owner.work, owner.left, owner.load.is_busy = {0: served_work}, range(1, 1 + left), True
     owner.take()
@@ -179,7 +181,7 @@ async def test_shedding_takes_many_departures_and_a_quarter_of_the_work(served_w
 
 @pytest.mark.parametrize(("age_ms", "gap_ms", "sheds"), [(0, 300, True), (0, 400, False), (9000, 2000, True)])
 @in_virtual_time
-async def test_departures_count_for_a_second_or_for_the_queueing_delay(age_ms, gap_ms, sheds):
+async def test_abandoned_requests_count_for_a_second_or_for_the_queueing_delay(age_ms, gap_ms, sheds):
     owner = Owner(4)
     owner.left, owner.now_ns = range(4), owner.now_ns + age_ms * MS
     assert all(owner.queue.shed(request, owner.now_ns) for request in range(3))
@@ -198,7 +200,7 @@ async def test_old_work_does_not_count(was_abandoned):
 
 @pytest.mark.parametrize(("refusals", "lasts_ms"), [(0, 1000), (3, 1000), (49, 100)])
 @in_virtual_time
-async def test_shedding_ends_without_refusals_or_without_departures(refusals, lasts_ms):
+async def test_shedding_ends_without_refusals_or_without_abandoned_requests(refusals, lasts_ms):
     owner = Owner(4)
     owner.left = range(4)
     owner.take()
@@ -219,7 +221,7 @@ async def test_the_newest_request_is_not_admitted_if_its_client_has_left():
 
 
 @in_virtual_time
-async def test_a_request_keeps_its_place_and_its_age_and_never_expires():
+async def test_request_keeps_its_position_and_its_age_and_never_expires():
     owner = Owner(2)
     owner.now_ns += 3_600_000 * MS
     owner.add(1, 0)
@@ -229,32 +231,34 @@ async def test_a_request_keeps_its_place_and_its_age_and_never_expires():
 
 
 @pytest.mark.parametrize(
-    ("busy", "age_ms", "waiting", "room"),
+    ("busy", "age_ms", "waiting", "free_slots"),
     [("n2", 100, 0, 15), ("n2", 101, 0, 7), ("n2", 0, 1, 7), ("n3", 499, 1, 15), ("n3", 500, 1, 16)],
 )
 @in_virtual_time
-async def test_the_window_is_small_if_the_coordinator_is_busy_and_late(busy, age_ms, waiting, room):
+async def test_the_window_is_small_if_the_coordinator_is_busy_and_late(busy, age_ms, waiting, free_slots):
     owner = Owner(waiting, "n2")
     owner.load.busy_peers = [busy]
     owner.queue.enter("first", 1, 0)
     owner.now_ns += age_ms * MS
-    assert owner.room() == room
+    assert owner.room() == free_slots
 
 
 @pytest.mark.parametrize(
-    ("answers", "idle_ms", "room"),
+    ("completions", "idle_ms", "free_slots"),
     [([(200, 20)], 0, 28), ([(200, 20)], 100, 18), ([(400, 20)], 0, 21), ([(400, 20), (0, 2)], 0, 25)],
 )
 @in_virtual_time
-async def test_the_window_grows_with_completions_and_shrinks_after_a_late_one(answers, idle_ms, room):
+async def test_the_window_grows_with_completions_and_shrinks_after_a_late_one(
+    completions, idle_ms, free_slots
+):
     owner = Owner(1)
     owner.load.is_busy = True
-    for took_ms, count in answers:
+    for took_ms, count in completions:
         owner.queue.enter("batch", count, WINDOW_BYTES)
         assert owner.take(took_ms) == []
         owner.queue.leave("batch")
     owner.now_ns += idle_ms * MS
-    assert owner.room() == room
+    assert owner.room() == free_slots
 
 
 @in_virtual_time

@@ -1,4 +1,4 @@
-"""Commands on bits: written cases, and generated ones on a real Redis too."""
+"""Bit commands: fixed cases, and generated ones that are compared with a real Redis."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VALUES = st.one_of(
     st.binary(max_size=12),
 )
 DECIMAL = b"%d".__mod__
-PLACES = st.one_of(st.integers(-100, 100).map(DECIMAL), st.sampled_from(NUMBERS))
+INDEXES = st.one_of(st.integers(-100, 100).map(DECIMAL), st.sampled_from(NUMBERS))
 OFFSETS = st.one_of(st.integers(0, 100).map(DECIMAL), st.sampled_from([b"-1", b"x", b"", b"4294967296"]))
 BITS = st.sampled_from([b"0", b"1", b"0", b"1", b"2", b"-1", b"x"])
 UNITS = st.sampled_from([b"BYTE", b"bit", b"BIT", b"x"])
@@ -45,9 +45,9 @@ PARTS = st.one_of(
 
 
 def ranged(*first):
-    """A command with any part of a range."""
-    limits = [st.tuples(*[PLACES] * count) for count in (0, 1, 2)]
-    units = [st.tuples(PLACES, PLACES, UNITS), st.tuples(PLACES, PLACES, UNITS, UNITS)]
+    """Generate a command with a complete, partial or absent range."""
+    limits = [st.tuples(*[INDEXES] * count) for count in (0, 1, 2)]
+    units = [st.tuples(INDEXES, INDEXES, UNITS), st.tuples(INDEXES, INDEXES, UNITS, UNITS)]
     return st.tuples(st.tuples(*first), st.one_of(*limits, *units)).map(lambda parts: parts[0] + parts[1])
 
 
@@ -77,7 +77,7 @@ COMMANDS = st.one_of(
 @settings(max_examples=1000, suppress_health_check=list(HealthCheck))
 @given(resp3=st.booleans(), sequence=st.lists(COMMANDS, min_size=1, max_size=20))
 def test_bits_are_those_of_redis(redis_port, resp3, sequence):
-    """Ranges, units, widths and overflows of all kinds, on values that are compared too."""
+    """All kinds of ranges, units, widths and overflow modes. The resulting values are compared too."""
     redis = Redis(redis_port)
     sequence = [*sequence, (b"MGET", b"a", b"b", b"c")]
     try:
@@ -89,20 +89,20 @@ def test_bits_are_those_of_redis(redis_port, resp3, sequence):
         redis.close()
     with Harness() as sadik:
         sadik("HELLO", 2 + resp3)
-        for at, command in enumerate(sequence):
+        for index, command in enumerate(sequence):
             reply = sadik(*command)
-            if may_name_another_fault(sadik, command) and reply.startswith(b"-ERR "):
-                assert expected[at].startswith((b"-ERR ", b":0\r\n", b":-1\r\n")), sequence[: at + 1]
+            if may_report_another_error(sadik, command) and reply.startswith(b"-ERR "):
+                assert expected[index].startswith((b"-ERR ", b":0\r\n", b":-1\r\n")), sequence[: index + 1]
             else:
-                assert reply == expected[at], sequence[: at + 1]
+                assert reply == expected[index], sequence[: index + 1]
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 @pytest.mark.parametrize("value", [b"", b"\x01", b"\xf0\x0f", b"\xff\0\0"])
 def test_every_short_range_is_that_of_redis(redis, sadik, value):
-    """Also one that ends before it begins, or before the string does."""
-    places = [b"%d" % place for place in range(-4, 4)]
-    ranges = [(start, end) for start in places for end in places] + [(start,) for start in places]
+    """This includes ranges that end before their start, or before the start of the string."""
+    indexes = [b"%d" % index for index in range(-4, 4)]
+    ranges = [(start, end) for start in indexes for end in indexes] + [(start,) for start in indexes]
     commands = [(b"SET", b"k", value), *((b"GETRANGE", b"k", *ends) for ends in ranges if len(ends) == 2)]
     for ends in ranges:
         for unit in [(), (b"BIT",)][: len(ends)]:
@@ -112,7 +112,7 @@ def test_every_short_range_is_that_of_redis(redis, sadik, value):
         assert sadik(*command) == expected, command
 
 
-def may_name_another_fault(sadik, command):
+def may_report_another_error(sadik, command):
     """Redis before 7.2 may answer before it has looked at all arguments."""
     if command[0] not in (b"BITCOUNT", b"BITPOS"):
         return False
@@ -156,7 +156,7 @@ def test_replies(sadik, command, reply):
 
 
 @pytest.mark.parametrize("command", ["SETBIT k 0 1", "BITFIELD k SET u1 0 1"])
-def test_a_changed_bit_leaves_expiry_and_metadata(sadik, command):
+def test_changing_a_bit_keeps_expiry_and_metadata(sadik, command):
     record = sadik.record(b"k")
     record.put(b"\0a", 1_900_000_000_000, metadata=b"type")
     sadik.store(record)

@@ -1,4 +1,4 @@
-"""Pops that wait: replies as Redis gives them, and no element comes twice."""
+"""Blocking pops: they reply as Redis does, and never deliver an element twice."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_replies_are_those_of_redis(redis, nodes, resp3):
     compare(redis, lines_of(LINES), nodes, resp3)
 
 
-def test_a_script_never_waits():
+def test_blocking_pop_in_a_script_never_blocks():
     script = words("""eval "return redis.call('blpop', 'l', 0)" 1 l""")
     assert list(map(decode, replies([words("rpush l y"), script, script]))) == [1, [b"l", b"y"], None]
 
@@ -37,7 +37,7 @@ def test_a_script_never_waits():
 @pytest.mark.sampled
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 @pytest.mark.parametrize("after_ms", range(0, 100, 10))
-def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):
+def test_element_is_delivered_at_most_once_whenever_a_node_dies(victim, after_ms):
     """The client waits at n1, and n2 coordinates the list. A message takes 10 ms."""
 
     async def scenario():
@@ -62,7 +62,7 @@ def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):
 
 
 @pytest.mark.parametrize("victim", ["n1", "n2"])
-def test_an_element_that_a_client_has_got_is_removed(victim):
+def test_element_that_a_client_has_received_stays_removed(victim):
     """Only the first message of the client's node n1 reaches the coordinator n2. Then one of them dies."""
 
     async def scenario():
@@ -92,7 +92,7 @@ def test_an_element_that_a_client_has_got_is_removed(victim):
         ("bzpopmin q 0", "zadd q -inf a 2 b", "zrange q 0 -1 withscores", [b"a", b"-inf", b"b", b"2"]),
     ],
 )
-def test_a_client_that_goes_during_its_pop_costs_no_element(line, write, read, left):
+def test_disconnect_during_a_pop_loses_no_element(line, write, read, left):
     async def scenario():
         async with Cluster(3) as cluster:
             clients, (coordinator, near, _) = await served(cluster), cluster.preference(b"q")

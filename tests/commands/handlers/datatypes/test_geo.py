@@ -1,4 +1,4 @@
-"""The commands on places, beside Redis 7.2."""
+"""The GEO commands, compared with Redis 7.2."""
 
 from __future__ import annotations
 
@@ -72,8 +72,8 @@ def test_random_searches_find_what_redis_finds(
         assert sadik(name, "k", *rest) == redis_7_2(name, "k", *rest)
     found = 0
     for name in range(60):
-        one, other = (spread * 10 ** rng.uniform(0.5, 2.3) for _ in range(2))
-        area = rng.choice((f"BYRADIUS {one}", f"BYBOX {one} {other}"))
+        size_km, height_km = (spread * 10 ** rng.uniform(0.5, 2.3) for _ in range(2))
+        area = rng.choice((f"BYRADIUS {size_km}", f"BYBOX {size_km} {height_km}"))
         line = f"GEOSEARCH k FROMMEMBER {name} {area} km ASC WITHDIST WITHHASH WITHCOORD"
         ours, theirs = (decode(server(*line.split())) for server in (sadik, redis_7_2))
         distances = [float(hit[1]) for hit in ours]
@@ -85,10 +85,12 @@ def test_random_searches_find_what_redis_finds(
 
 def grid(count: int) -> list[Any]:
     """The arguments of GEOADD for places that lie 11 km apart."""
-    return [word for at in range(count) for word in (at % 50 / 10, at // 50 / 10, at)]
+    return [word for index in range(count) for word in (index % 50 / 10, index // 50 / 10, index)]
 
 
-def test_a_search_measures_only_places_near_its_area(sadik: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_computes_distances_only_for_places_near_its_area(
+    sadik: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert sadik("GEOADD", "k", "CH", *grid(1500), 181, 0, "x").startswith(b"-ERR invalid longitude")
     assert sadik("GEOADD", "k", "CH", *grid(1500)) == b":1500\r\n"
     assert len(set(decode(sadik("GEOHASH", "k", *range(1500))))) == 1500
@@ -111,7 +113,7 @@ def test_odd_scores_and_long_names_get_answers(sadik: Harness) -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_search_in_parts_finds_each_lasting_place_once(
+def test_search_in_parts_returns_each_member_once_despite_concurrent_updates(
     bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Five nodes, so that a destination may be on a node without the source."""
@@ -119,7 +121,7 @@ def test_a_search_in_parts_finds_each_lasting_place_once(
     async def scenario() -> None:
         async with serving(5, bucket) as nodes:
             client, other = nodes.caller("n1"), nodes.caller("n1")
-            twins = [word for at in range(30) for word in (1, 0, f"twin{at}")]
+            twins = [word for index in range(30) for word in (1, 0, f"twin{index}")]
             await client("GEOADD", "k", *grid(100), *twins)
             search = ("GEORADIUS", "k", 1, 0, 999, "km")
             forms = [(*search, *more.split()) for more in ("", "DESC", "COUNT 40", "COUNT 20 ANY")]
@@ -130,8 +132,8 @@ def test_a_search_in_parts_finds_each_lasting_place_once(
                 assert await client.pipeline([(*search, "STORE", key), ("ZCARD", key)]) == [130, 130]
                 assert await client("GEOSEARCHSTORE", key, "k", "FROMMEMBER", 0, "BYRADIUS", 1, "m") == 1
             await client.send(search)
-            for at in range(10):
-                await other("GEOADD", "k", 4.9, 0.1, at)
+            for index in range(10):
+                await other("GEOADD", "k", 4.9, 0.1, index)
             (found,) = await client.take()
             assert sorted(found) == sorted(whole[0])
 

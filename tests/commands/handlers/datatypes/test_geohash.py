@@ -1,4 +1,4 @@
-"""The ranges of scores that cover an area have all of its places, and few others."""
+"""The score ranges that cover an area contain all of its points, and few others."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sadik.commands.handlers.datatypes.geohash import (
 )
 
 
-def test_no_place_of_an_area_is_outside_of_its_cover() -> None:
+def test_no_point_of_an_area_is_outside_of_its_cover() -> None:
     rng, inside = random.Random(1), 0
     for _ in range(500):
         centre = (

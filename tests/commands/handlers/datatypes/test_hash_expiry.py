@@ -1,4 +1,4 @@
-"""Fields that expire: replies beside Redis 8, passing time, clocks that are apart, and removal."""
+"""Hash field expiry: replies compared with Redis 8, passing time, clock skew, and removal."""
 
 from __future__ import annotations
 
@@ -69,16 +69,17 @@ def test_right_and_wrong_arguments_get_the_replies_of_redis(
 @pytest.mark.deep
 @pytest.mark.parametrize("count", [1, 3, 5])
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> None:
-    """The nodes live in the far future of the walk. Redis gets an HDEL for each field whose time has come."""
+def test_random_walk_with_expiring_fields_matches_redis(redis: Redis, bucket: str, count: int) -> None:
+    """The nodes' clocks run at the walk's far-future times. Redis gets an HDEL for each field that
+    expires."""
     rng = random.Random(f"{bucket}/{count}")
     walk = Walk(rng, ["fields"], "{f}")
 
-    def ask(*words: str) -> object:
+    def call_redis(*words: str) -> object:
         return parse(redis(*words))[0]
 
     def dated(words: list[str], now_s: int) -> list[str]:
-        """A command whose fields expire soon, and whose key does not."""
+        """Rewrite a command so that its fields expire soon, and its key does not."""
         if words[0] in ("EXPIRE", "PEXPIRE", "EXPIREAT") and words[2] != "-1":
             return ["EXPIREAT", words[1], str(FAR_S + 9000)]
         return [
@@ -94,14 +95,14 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
                 await nodes.pass_s((1000 * now_s - nodes.lives["n1"].clock.wall_ms()) / 1000 + 0.001)
                 for key in walk.keys:
                     for field, when in zip(
-                        "abcd", ask("HEXPIRETIME", key, "FIELDS", "4", *"abcd"), strict=True
+                        "abcd", call_redis("HEXPIRETIME", key, "FIELDS", "4", *"abcd"), strict=True
                     ):
                         if 0 < when <= now_s:
-                            ask("HDEL", key, field)
+                            call_redis("HDEL", key, field)
                 block = [dated(words, now_s) for words in walk.block() + walk.block() + walk.contents()]
                 replies = await rng.choice(callers).run(rng.choice(WAYS), block, walk.keys)
                 for words, reply in zip(block, replies, strict=True):
-                    assert comparable(words, reply) == comparable(words, ask(*words)), (words, block)
+                    assert comparable(words, reply) == comparable(words, call_redis(*words)), (words, block)
 
     with patch("sadik.sim.runtime.outside.EPOCH_MS", 1000 * FAR_S):
         run(scenario())
@@ -117,7 +118,7 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
     ],
 )
 @pytest.mark.parametrize("write", ["HSET", "HINCRBY", "HSETNX"])
-def test_the_expiry_of_a_key_goes_with_its_last_field(lines: str, write: str) -> None:
+def test_expiry_of_a_key_is_cleared_when_its_last_field_expires(lines: str, write: str) -> None:
     async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             call = nodes.caller("n1")
@@ -151,7 +152,7 @@ def test_limits_count_each_field() -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> None:
+def test_expired_fields_are_removed_in_the_background(bucket: str, restarts: bool) -> None:
     async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             lines = (
@@ -169,8 +170,8 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
             for name in nodes.names:
                 dead = sorted(map(versions.is_dead, fields_at(nodes, name)))
                 assert dead == ([False] if nodes.is_strong else [False, True, True])
-                kept = nodes.node(name).collections.cache.get(nodes.digest(b"h"))
-                assert kept is None or len(kept.collection) == 1
+                cached = nodes.node(name).collections.cache.get(nodes.digest(b"h"))
+                assert cached is None or len(cached.collection) == 1
                 assert nodes.node(name).collector.expired == 0, "no key has expired"
             assert sorted(name[-1] for _, name, _ in noted) == sorted(b"abc" * 3)
 
@@ -178,11 +179,11 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
 
 
 @pytest.mark.deep
-def test_a_proof_removes_the_remains_of_expired_fields() -> None:
+def test_purge_removes_the_tombstones_of_expired_fields() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", exchange_interval_ms=400) as nodes:
             lines = "HSET h a 1|HINCRBY h b 1|HEXPIRE h 1 FIELDS 2 a b"
-            assert await Caller(nodes, "n1").pipeline([one.split() for one in lines.split("|")]) == [
+            assert await Caller(nodes, "n1").pipeline([line.split() for line in lines.split("|")]) == [
                 1,
                 1,
                 [1, 1],
@@ -191,7 +192,7 @@ def test_a_proof_removes_the_remains_of_expired_fields() -> None:
                 await nodes.pass_s(1)
                 if not any(fields_at(nodes, name) for name in nodes.names):
                     return
-            pytest.fail("the fields stay")
+            pytest.fail("the fields were not purged")
 
     with patch.object(leader, "PAUSE_S", 0.3):
         run(scenario())
@@ -220,7 +221,7 @@ def test_a_replica_that_misses_new_expiries_changes_no_reply(behind: str) -> Non
     run(scenario())
 
 
-def test_clocks_that_are_apart_cost_no_comparison_by_parts() -> None:
+def test_clock_skew_causes_no_quorum_read_of_the_whole_collection() -> None:
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             ahead, call = nodes.caller("n1"), nodes.caller("n2")
@@ -237,7 +238,7 @@ def test_clocks_that_are_apart_cost_no_comparison_by_parts() -> None:
 
 
 @pytest.mark.parametrize("read", ["HEXISTS h a", "HLEN h", "EXISTS h", "HSETEX h FXX FIELDS 1 a 2"])
-def test_an_exact_bucket_removes_a_field_before_it_shows_it_as_expired(read: str) -> None:
+def test_strongly_consistent_bucket_removes_a_field_before_reporting_it_as_expired(read: str) -> None:
     async def scenario() -> None:
         async with serving(1, "exact") as nodes:
             call = nodes.caller("n1")
@@ -250,7 +251,7 @@ def test_an_exact_bucket_removes_a_field_before_it_shows_it_as_expired(read: str
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_stamps_that_are_ahead_keep_the_expiry_of_a_counter(bucket: str) -> None:
+def test_timestamps_ahead_of_the_clock_keep_the_expiry_of_a_counter(bucket: str) -> None:
     async def scenario() -> None:
         async with serving(1, bucket) as nodes:
             call = nodes.caller("n1")

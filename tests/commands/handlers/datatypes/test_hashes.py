@@ -1,4 +1,4 @@
-"""Commands on hashes: replies as Redis gives them, and what becomes of fields that several nodes write."""
+"""Hash commands: replies compared with Redis, and fields that several nodes write concurrently."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ hgetall w|hlen w|hincrby w a 1|hgetall w|exec
 @needs_redis
 @pytest.mark.parametrize("resp3", [False, True])
 def test_replies_are_those_of_redis(redis: Redis, resp3: bool) -> None:
-    for line, own, theirs in beside_redis(redis, LINES, resp3=resp3):
-        assert own == theirs, line
+    for line, ours, theirs in beside_redis(redis, LINES, resp3=resp3):
+        assert ours == theirs, line
 
 
 FIELDS = st.sampled_from([b"", b"a", b"b", b"field 3", b"\xff\r\n"])
@@ -69,8 +69,8 @@ def commands(draw: st.DrawFn) -> list[bytes]:
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 @given(sequence=st.lists(commands(), min_size=1, max_size=40))
 def test_generated_sequences_get_the_replies_of_redis(redis: Redis, sequence: list[list[bytes]]) -> None:
-    for at, (own, theirs) in enumerate(zip(replies(sequence), expected(redis, sequence), strict=True)):
-        assert flat(own) == flat(theirs), sequence[: at + 1]
+    for index, (ours, theirs) in enumerate(zip(replies(sequence), expected(redis, sequence), strict=True)):
+        assert flat(ours) == flat(theirs), sequence[: index + 1]
 
 
 def test_commands_that_later_versions_of_redis_have() -> None:
@@ -91,8 +91,8 @@ def test_commands_that_later_versions_of_redis_have() -> None:
     ]
 
 
-def test_increments_of_one_field_on_both_sides_of_a_split_add_up() -> None:
-    """And of two values written to another one the newer is shown everywhere."""
+def test_increments_of_a_field_on_both_sides_of_a_network_partition_add_up() -> None:
+    """For a second field with two values, all nodes return the newer one."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -101,7 +101,7 @@ def test_increments_of_one_field_on_both_sides_of_a_split_add_up() -> None:
             await cluster.wait_until(cluster.equal)
             await cluster.isolate("n3")
             assert await clients[0].call(b"HINCRBY", b"h", b"n", b"5") == b":15\r\n"
-            # The smaller side takes writes that ask for one replica.
+            # The minority side accepts writes with W=1.
             await clients[2].call(b"SADIK.QUORUM", b"R", b"1", b"W", b"1")
             assert await clients[2].call(b"HINCRBY", b"h", b"n", b"7") == b":17\r\n"
             await clients[0].call(b"HSET", b"h", b"text", b"new")

@@ -1,4 +1,4 @@
-"""HyperLogLog commands: replies as those of Redis, values that each reads of the other, siblings."""
+"""HyperLogLog commands: replies and stored values that are compatible with Redis, and siblings."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ COMMANDS = st.one_of(
 @settings(max_examples=300, suppress_health_check=list(HealthCheck))
 @given(sequence=st.lists(COMMANDS, min_size=1, max_size=20))
 def test_replies_and_values_are_those_of_redis(redis_port, sequence):
-    """Each counts on with what the other has stored."""
+    """Each server continues counting from a value that the other has stored."""
     redis = Redis(redis_port)
     with Harness() as sadik:
         try:
             redis("FLUSHALL")
             expected = redis.pipeline(sequence)
-            for at, command in enumerate(sequence):
-                assert sadik(*command) == expected[at], sequence[: at + 1]
+            for index, command in enumerate(sequence):
+                assert sadik(*command) == expected[index], sequence[: index + 1]
             for key in (b"a", b"b", b"c", b"d"):
                 ours, theirs = decode(sadik("GET", key)), decode(redis("GET", key))
                 if ours is None:
@@ -63,7 +63,7 @@ def test_replies_and_values_are_those_of_redis(redis_port, sequence):
 
 
 def test_siblings_are_counted_together(sadik):
-    """Two nodes have added at the same time; a string that is none of them is older, and hidden."""
+    """Two nodes have added concurrently. An older sibling that is not a HyperLogLog is ignored."""
     sadik("PFADD", "first", "a", "b")
     sadik("PFADD", "second", "b", "c")
     record = sadik.record(b"k")
@@ -87,13 +87,13 @@ def test_other_values_are_refused(sadik):
     assert sadik("EXISTS", "new") == b":0\r\n"
 
 
-def test_a_value_is_no_longer_than_allowed():
+def test_value_size_limit_applies():
     with Harness(value_bytes_max=1000) as sadik:
         assert sadik("PFADD", "k", *range(9000)).startswith(b"-LIMIT a value of 12304 bytes is longer")
         assert sadik("PFADD", "k", "a") == b":1\r\n"
 
 
-def test_both_sides_of_a_split_are_counted() -> None:
+def test_both_sides_of_a_network_partition_are_counted() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))

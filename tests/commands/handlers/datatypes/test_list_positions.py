@@ -16,13 +16,13 @@ def insert(positions, rank, actor, timestamp):
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 3), st.integers(1, 50)), max_size=40))
 def test_a_position_is_between_its_neighbours(insertions):
     positions = []
-    for place, actor, timestamp in insertions:
-        insert(positions, place % (len(positions) + 1), actor, timestamp)
+    for rank, actor, timestamp in insertions:
+        insert(positions, rank % (len(positions) + 1), actor, timestamp)
     assert positions == sorted(set(positions))
     assert all(map(is_position, positions))
 
 
-def test_pushes_of_two_nodes_that_do_not_see_each_other_are_in_the_order_of_their_times():
+def test_concurrent_pushes_of_two_nodes_are_ordered_by_timestamp():
     first = between(b"", b"", 1, 10)
     right = [between(first, b"", 1 + timestamp % 2, timestamp) for timestamp in range(11, 20)]
     left = [between(b"", first, 1 + timestamp % 2, timestamp) for timestamp in range(11, 20)]
@@ -54,6 +54,6 @@ def test_many_insertions_beside_one_pivot_take_two_steps():
         assert max(map(len, positions)) == 2 * STEP_BYTES
 
 
-def test_other_bytes_are_no_position():
+def test_other_bytes_are_not_valid_positions():
     step = between(b"", b"", 1, 1)
     assert not any(map(is_position, [b"", step[:-1], step + b"x", b"\3" + step[1:], b"\2" + b"\xff" * 12]))

@@ -1,4 +1,4 @@
-"""Commands that change lists: replies as Redis gives them, and lists that several nodes write."""
+"""Commands that change lists: replies compared with Redis, and lists that several nodes write."""
 
 from __future__ import annotations
 
@@ -77,14 +77,14 @@ def test_random_commands_get_the_replies_of_redis(redis, monkeypatch, nodes, way
     monkeypatch.setattr(list_writes, "PART_ELEMENTS", 3)
     rng, lines = random.Random(f"{nodes} {way}"), []
     for _ in range(25):
-        some = [
+        block = [
             " ".join(rng.choice(WORDS.get(word, [word])) for word in rng.choice(FORMS).split())
             for _ in range(6)
         ]
         if way == "script":
-            calls = (f"redis.pcall({', '.join(map(repr, line.split()))})" for line in some)
-            some = [f'eval "return {{{", ".join(calls)}}}" 2 a b']
-        lines += ["multi", *some, "exec"] if way == "transaction" else some
+            calls = (f"redis.pcall({', '.join(map(repr, line.split()))})" for line in block)
+            block = [f'eval "return {{{", ".join(calls)}}}" 2 a b']
+        lines += ["multi", *block, "exec"] if way == "transaction" else block
     compare(redis, lines, nodes)
 
 
@@ -117,13 +117,13 @@ def test_clients_at_all_nodes_get_each_element_once_and_in_the_order_of_its_push
                 ]
 
             lengths = await asyncio.gather(*map(push, range(5)))
-            assert sorted(decode(reply) for some in lengths for reply in some) == list(range(1, 201))
+            assert sorted(decode(reply) for batch in lengths for reply in batch) == list(range(1, 201))
             popped = await asyncio.gather(*map(pop, clients[5:]))
-            assert sorted(pair for some in popped for pair in some) == [
+            assert sorted(pair for batch in popped for pair in batch) == [
                 (number, i) for number in range(5) for i in range(40)
             ]
-            for some in popped:
-                assert sorted(some, key=lambda pair: pair[0]) == sorted(some)
+            for batch in popped:
+                assert sorted(batch, key=lambda pair: pair[0]) == sorted(batch)
 
     run(scenario())
 
@@ -148,17 +148,17 @@ def test_a_coordinator_that_has_missed_pushes_and_pops_learns_of_them_first():
             clients, (key,) = {name: cluster.connect(name) for name in cluster.names}, cluster.keys_of(["n1"])
             await clients["n1"].call(b"RPUSH", key, b"a", b"b")
             await clients["n1"].call(b"LLEN", key)
-            hear = cluster.deafen("n1")
+            stop_dropping = cluster.deafen("n1")
             async with cluster.aside("n1"):
                 assert await clients["n2"].call(b"LPOP", key) == bulk(b"a")
                 assert await clients["n2"].call(b"RPUSH", key, b"c") == b":2\r\n"
-            hear()
+            stop_dropping()
             assert decode(await clients["n1"].call(b"LPOP", key, b"9")) == [b"b", b"c"]
 
     run(scenario())
 
 
-def test_a_refused_commit_leaves_the_list_as_it_was():
+def test_refused_commit_leaves_the_list_unchanged():
     async def scenario():
         async with Cluster(1) as cluster:
             client, engine = cluster.connect("n1"), cluster.engines["n1"]

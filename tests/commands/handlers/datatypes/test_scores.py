@@ -1,4 +1,4 @@
-"""Scores: which texts are some, what they add up to, and how they are shown."""
+"""Sorted set scores: parsing, increments and formatting."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ def test_number_is_read_as_redis_reads_it(text: bytes, score: float) -> None:
 @pytest.mark.parametrize(
     "text", [b"", b" 1", b"1 ", b"nan", b"1_0", b"0x1", b"1e400", b"1e-400", b"--1", b"1\0", b"e5"]
 )
-def test_other_texts_are_no_scores(text: bytes) -> None:
-    """Python takes some of them; a range of NaN would hold everything and nothing."""
+def test_invalid_scores_are_refused(text: bytes) -> None:
+    """Python's ``float`` accepts some of them. A NaN score would have no defined order."""
     with pytest.raises(CommandError, match="not a valid float"):
         parse_score(text)
 
@@ -49,7 +49,7 @@ def test_end_of_a_range_may_be_open(text: bytes, bound: tuple[float, bool]) -> N
 
 
 def test_amounts_add_up_exactly_where_floats_would_not() -> None:
-    """Each node adds its own; the sum is the same on all."""
+    """Each node adds its own increments, and all get the same sum."""
     store = store_of(HandClock())
     add(store, b"k", typed.SORTED, {b"ann": struct.pack("<d", 0.0)})
     member = record_of(store, b"k", MEMBER)
@@ -66,7 +66,7 @@ def test_amounts_add_up_exactly_where_floats_would_not() -> None:
 
 @pytest.mark.parametrize("way", ["alone", "eval"])
 def test_increments_of_large_scores_are_rounded_as_floats_are(way: str) -> None:
-    """Also after a large score has become small again. Kernels and handlers take turns on the way."""
+    """Also after a large score has become small again, as kernels and handlers alternate."""
     starts = (0, 2**51 - 3, 2**52, 2**53 - 2, -(2**53), 1700000000123456768, 2**63 - 1024, 1e22)
     amounts = (1, 1, 1, -1.5, 3, 999999999999999, 1700000000123456789, 2**53, -(2**62))
 
@@ -103,6 +103,6 @@ def test_large_increments_at_two_nodes_add_up() -> None:
     run(scenario())
 
 
-def test_score_is_a_number_in_the_newer_protocol() -> None:
+def test_score_is_a_double_in_resp3() -> None:
     assert [encode(0.1, protocol) for protocol in (2, 3)] == [b"$3\r\n0.1\r\n", b",0.1\r\n"]
     assert encode(-math.inf, 3) == b",-inf\r\n"

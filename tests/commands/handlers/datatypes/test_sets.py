@@ -1,4 +1,4 @@
-"""Commands on sets: replies as Redis gives them, and what becomes of members that several nodes write."""
+"""Set commands: replies compared with Redis, and members that several nodes write concurrently."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ sscan y a|sscan y 0 count 0|sscan y 0 x|multi|smembers y|spop y|exec
 @needs_redis
 @pytest.mark.parametrize("resp3", [False, True])
 def test_replies_are_those_of_redis(redis: Redis, resp3: bool) -> None:
-    for line, own, theirs in beside_redis(redis, LINES, resp3=resp3):
-        assert own == theirs, line
+    for line, ours, theirs in beside_redis(redis, LINES, resp3=resp3):
+        assert ours == theirs, line
 
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -58,7 +58,7 @@ SHAPES = {
 
 @st.composite
 def commands(draw: st.DrawFn) -> list[bytes]:
-    """A command on sets, or one that makes something else of a key."""
+    """Generate a set command, or one that changes the type of a key."""
     name = draw(st.sampled_from([*SHAPES, b"SADD", b"SADD", b"SADD", b"SREM"]))
     shape = SHAPES[name].replace("*", SHAPES[name][-2:-1] * draw(st.integers(0, 3)))
     kinds = {"k": KEYS, "m": MEMBERS, "t": st.just(b"10000")}
@@ -72,12 +72,12 @@ def test_generated_sequences_get_the_replies_of_redis(
     redis: Redis, sequence: list[list[bytes]], nodes: int
 ) -> None:
     theirs = expected(redis, sequence)
-    for at, own in enumerate(replies(sequence, nodes)):
-        assert flat(own) == flat(theirs[at]), sequence[: at + 1]
+    for index, ours in enumerate(replies(sequence, nodes)):
+        assert flat(ours) == flat(theirs[index]), sequence[: index + 1]
 
 
 def test_no_member_is_popped_twice_and_none_is_left():
-    """By many clients at all nodes, one at a time and several."""
+    """Many clients at all nodes pop single members and batches."""
 
     async def scenario():
         async with Cluster(5) as cluster:
@@ -100,7 +100,7 @@ def test_no_member_is_popped_twice_and_none_is_left():
     run(scenario())
 
 
-def test_of_two_moves_of_one_member_one_is_done():
+def test_only_one_of_concurrent_smoves_of_a_member_succeeds():
     async def scenario():
         async with Cluster(3) as cluster:
             await cluster.connect("n1").call(b"SADD", b"waiting", *[b"%d" % number for number in range(50)])
@@ -118,8 +118,8 @@ def test_of_two_moves_of_one_member_one_is_done():
     run(scenario())
 
 
-def test_an_add_outlives_a_remove_that_has_not_seen_it():
-    """Each side of a split is true to its own clients, and both agree afterwards."""
+def test_add_wins_over_a_concurrent_remove():
+    """Each side of a network partition serves its own clients, and both converge afterwards."""
 
     async def scenario():
         async with Cluster(3) as cluster:

@@ -1,4 +1,4 @@
-"""Sorted sets by their order: replies as Redis gives them, and each element popped once."""
+"""Range commands on sorted sets: replies compared with Redis, and each element is popped once."""
 
 from __future__ import annotations
 
@@ -85,12 +85,12 @@ RANKS = st.sampled_from([b"0", b"1", b"2", b"-1", b"-2", b"-9", b"9", b"x"])
 LIMITS = st.lists(st.tuples(st.just(b"LIMIT"), st.sampled_from([b"0", b"1"]), RANKS), max_size=1)
 
 
-AMONG = st.lists(st.sampled_from([b"z", b"k", b"o"]), min_size=1, max_size=3)
+SOURCE_KEYS = st.lists(st.sampled_from([b"z", b"k", b"o"]), min_size=1, max_size=3)
 
 
 @st.composite
 def whole_commands(draw: st.DrawFn) -> list[bytes]:
-    """A command on the order of one of three keys, or on several of them."""
+    """Generate a rank or range command on one key, or a set operation on up to three."""
     key = draw(st.sampled_from([b"z", b"k"]))
     shape = draw(
         st.sampled_from(["rank", "score", "range", "names", "count", "pop", "union", "store", "remove"])
@@ -120,7 +120,7 @@ def whole_commands(draw: st.DrawFn) -> list[bytes]:
         if draw(st.booleans()):
             return [b"ZREMRANGEBYRANK", key, draw(RANKS), draw(RANKS)]
         return [b"ZREMRANGEBYSCORE", key, draw(BOUNDS), draw(BOUNDS)]
-    keys = draw(AMONG)
+    keys = draw(SOURCE_KEYS)
     name = draw(st.sampled_from([b"ZUNION", b"ZINTER", b"ZDIFF"]))
     aggregate = draw(st.sampled_from([[], [b"AGGREGATE", b"MAX"], [b"AGGREGATE", b"MIN"]]))
     options = aggregate if name != b"ZDIFF" else []
@@ -139,12 +139,12 @@ def test_generated_sequences_on_whole_sets(redis: Redis, sequence: list[list[byt
     first = [[b"HELLO", b"3" if resp3 else b"2"], [b"ZADD", b"z", b"1", b"a", b"2", b"b", b"2", b""]]
     sequence = [*first, *sequence, [b"ZRANGE", b"o", b"0", b"-1", b"WITHSCORES"]]
     found = zip(replies(sequence)[1:], expected(redis, sequence)[1:], strict=True)
-    for at, (own, theirs) in enumerate(found, 1):
-        assert own == theirs, sequence[: at + 1]
+    for index, (ours, theirs) in enumerate(found, 1):
+        assert ours == theirs, sequence[: index + 1]
 
 
 def test_each_member_is_popped_once() -> None:
-    """By clients of all nodes at a time, and each client gets them in order."""
+    """Clients of all nodes pop concurrently, and each receives its members in order."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

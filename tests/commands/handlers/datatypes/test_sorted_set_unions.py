@@ -1,4 +1,4 @@
-"""Unions, intersections and differences of sorted sets: replies as Redis gives them, of any length."""
+"""Unions, intersections and differences of sorted sets: replies compared with Redis, and long results."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def test_replies_of_unions_are_those_of_redis(redis: Redis, protocol: int, nodes
     compare(redis, lines_of(UNION_LINES), nodes, resp3=protocol == 3)
 
 
-def test_long_results_are_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are made, stored and removed in parts."""
+def test_long_results_are_complete(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are computed, stored and removed in parts."""
     monkeypatch.setattr(sorted_set_unions, "STEP", 100)
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 100)
     monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 100)

@@ -1,4 +1,4 @@
-"""Commands on sorted sets: replies as Redis gives them, and what becomes of scores that two nodes write."""
+"""Sorted set commands: replies compared with Redis, and scores that two nodes write concurrently."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ def test_replies_are_those_of_redis(redis: Redis, protocol: int) -> None:
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 @given(sequence=st.lists(sorted_set_commands(), min_size=1, max_size=40))
 def test_generated_sequences_get_the_replies_of_redis(redis: Redis, sequence: list[list[bytes]]) -> None:
-    for at, (own, theirs) in enumerate(zip(replies(sequence), expected(redis, sequence), strict=True)):
-        assert own == theirs, sequence[: at + 1]
+    for index, (ours, theirs) in enumerate(zip(replies(sequence), expected(redis, sequence), strict=True)):
+        assert ours == theirs, sequence[: index + 1]
 
 
-def test_both_sides_of_a_split_keep_what_they_add() -> None:
+def test_writes_on_both_sides_of_a_network_partition_are_merged() -> None:
     """Increments add up, the newer of two scores wins, and an add survives a remove that has not seen it."""
 
     async def scenario() -> None:
@@ -78,19 +78,19 @@ def test_both_sides_of_a_split_keep_what_they_add() -> None:
     run(scenario())
 
 
-def test_a_long_zadd_is_cut_between_its_pairs() -> None:
-    """And a wrong score at its end is found before any part of it is written."""
+def test_long_zadd_is_split_between_its_pairs() -> None:
+    """An invalid score at its end is detected before any part is written."""
     pairs = [word for number in range(3000) for word in (b"%d" % number, b"m%d" % number)]
-    asked = [b"m0", b"m1023", b"m1024", b"m2999"]
+    members = [b"m0", b"m1023", b"m1024", b"m2999"]
     found = replies(
         [
             [b"ZADD", b"z", *pairs, b"x", b"m"],
             [b"EXISTS", b"z"],
             [b"ZADD", b"z", b"XX", b"CH", *pairs],
             [b"ZADD", b"z", b"NX", b"CH", *pairs],
-            [b"ZMSCORE", b"z", *asked],
+            [b"ZMSCORE", b"z", *members],
             [b"ZREM", b"z", *pairs[1::2]],
         ]
     )
     assert found[0] == b"-ERR value is not a valid float\r\n"
-    assert [decode(reply) for reply in found[1:]] == [0, 0, 3000, [name[1:] for name in asked], 3000]
+    assert [decode(reply) for reply in found[1:]] == [0, 0, 3000, [name[1:] for name in members], 3000]

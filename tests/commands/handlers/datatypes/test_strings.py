@@ -1,4 +1,4 @@
-"""Strings: SET replaces what it has not read, and no value is longer than allowed."""
+"""Strings: SET replaces values that it has not read, and the size limit applies to every write."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_set_replaces_every_sibling(sadik: Harness) -> None:
 
 
 def test_an_unreadable_record_is_an_error_until_it_is_overwritten() -> None:
-    """Not found would be a lie; a blind SET loses nothing that could still be read."""
+    """Replying "not found" would be wrong. A blind SET loses nothing that could still be read."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
@@ -48,7 +48,7 @@ def test_an_unreadable_record_is_an_error_until_it_is_overwritten() -> None:
     ],
 )
 def test_values_over_the_limit_are_refused_before_any_effect(command: tuple[str | int, ...]) -> None:
-    """Also where the command only makes a value longer, and all of MSET or nothing."""
+    """This includes commands that only extend a value. MSET is refused as a whole."""
     with Harness(value_bytes_max=8) as sadik:
         sadik("SET", "k", "12345")
         before = sadik.stored()

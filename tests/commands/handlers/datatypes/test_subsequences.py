@@ -1,4 +1,4 @@
-"""LCS gives the very subsequence that Redis gives."""
+"""LCS returns exactly the subsequence that Redis returns."""
 
 from __future__ import annotations
 
@@ -26,14 +26,16 @@ def test_replies_are_those_of_redis(sadik: Harness, redis_7_2: Redis, protocol: 
         assert sadik(*words(line)) == redis_7_2(*words(line)), line
 
 
-def test_random_strings(sadik: Harness, redis_7_2: Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_strings_get_the_replies_of_redis(
+    sadik: Harness, redis_7_2: Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(subsequences, "_BLOCK_CELLS", 300)
     rng = random.Random(1)
     for _ in range(200):
         letters = b"\0\xff01abcdefgh"[: rng.randint(1, 12)]
-        one, other = (bytes(rng.choices(letters, k=rng.randrange(100))) for _ in range(2))
-        for command in (("MSET", "a", one, "b", other), ("LCS", "a", "b"), ("LCS", "a", "b", "IDX")):
-            assert sadik(*command) == redis_7_2(*command), (one, other)
+        first, second = (bytes(rng.choices(letters, k=rng.randrange(100))) for _ in range(2))
+        for command in (("MSET", "a", first, "b", second), ("LCS", "a", "b"), ("LCS", "a", "b", "IDX")):
+            assert sadik(*command) == redis_7_2(*command), (first, second)
 
 
 @pytest.mark.deep

@@ -1,4 +1,4 @@
-"""Basis of commands on whole collections: pages and picks of a collection that a node has in memory."""
+"""Shared code of commands on whole collections: paging and sampling a collection that is in memory."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from tests.node.cluster import Cluster, run
 FILL = [b"SADD", b"s", *(b"m%02d" % number for number in range(50))]
 
 
-def ask(*lines: str) -> list[object]:
-    """Replies to lines behind a set of fifty members."""
+def replies_to(*lines: str) -> list[object]:
+    """Return the replies to some commands, after creating a set of fifty members."""
     return [decode(reply) for reply in replies([FILL, *map(words, lines)])[1:]]
 
 
 def test_pages_have_every_member_once() -> None:
     cursor, seen = b"0", []
     while True:
-        ((cursor, found),) = ask(f"sscan s {cursor.decode()} count 7")
+        ((cursor, found),) = replies_to(f"sscan s {cursor.decode()} count 7")
         seen += found
         if cursor == b"0":
             break
     assert sorted(seen) == FILL[2:]
-    ((_, found),) = ask("sscan s 0 count 1000 match m0?")
+    ((_, found),) = replies_to("sscan s 0 count 1000 match m0?")
     assert sorted(found) == [b"m%02d" % number for number in range(10)]
 
 
 def test_count_says_whether_members_may_repeat() -> None:
-    few, all_, many, none = ask(
+    few, all_, many, none = replies_to(
         "srandmember s 5", "srandmember s 99", "srandmember s -99", "srandmember none 5"
     )
     assert (len(few), len(set(few))) == (5, 5)
@@ -50,11 +50,13 @@ def test_count_that_would_fill_the_memory_is_refused(count: object) -> None:
     assert reply.startswith((b"-ERR", b"-LIMIT"))
 
 
-def test_collection_is_replaced_in_parts_and_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Others have their turn in between."""
+def test_collection_is_replaced_completely_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other clients can run between the parts."""
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 7)
     monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 7)
-    found = ask("sadd other x y", "sunionstore other s", "scard other", "sismember other x", "spop other 60")
+    found = replies_to(
+        "sadd other x y", "sunionstore other s", "scard other", "sismember other x", "spop other 60"
+    )
     assert found[1:4] == [50, 50, 0]
     assert sorted(found[4]) == FILL[2:]
 
@@ -84,10 +86,8 @@ def test_collection_is_replaced_in_parts_and_whole(monkeypatch: pytest.MonkeyPat
         "zdiff 1 z",
     ],
 )
-def test_others_have_their_turn_while_many_elements_are_looked_at(
-    monkeypatch: pytest.MonkeyPatch, line: str
-) -> None:
-    """Also on a node that is alone, where nothing waits for others."""
+def test_commands_on_many_elements_yield_to_other_clients(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
+    """This holds even on a single node, which never waits for a peer."""
     monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 5)
     for module in (whole_collections, sets, sorted_set_ranges):
         monkeypatch.setattr(module, "PART_ELEMENTS", 5)
@@ -99,7 +99,7 @@ def test_others_have_their_turn_while_many_elements_are_looked_at(
             busy, other = cluster.connect("n1"), cluster.connect("n1")
             await busy.call(*FILL)
             pairs = [word for name in FILL[2:] for word in (b"1", name)]
-            # An older member outside of the ranges keeps one stamp from removing a whole range.
+            # An older member outside of the ranges prevents removing a whole range with one timestamp.
             await busy.call(b"ZADD", b"z", b"-1", b"a")
             await busy.call(b"ZADD", b"z", *pairs)
             await busy.call(b"HSET", b"h", *pairs[1:], b"1")
@@ -115,7 +115,7 @@ def test_others_have_their_turn_while_many_elements_are_looked_at(
     run(scenario())
 
 
-def test_a_range_is_removed_whole_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_range_removal_in_parts_removes_exactly_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 5)
     monkeypatch.setattr(sorted_set_ranges, "PART_ELEMENTS", 5)
     fill = [b"ZADD", b"z", *(word for number in range(50) for word in (b"%d" % number, b"m%02d" % number))]
@@ -133,7 +133,7 @@ def test_a_range_is_removed_whole_and_nothing_else(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_computation_that_has_failed_does_not_ask_for_further_parts() -> None:
-    """A part may run again after its error. A further part would then follow for ever."""
+    """A part may be retried after its error, and would then request further parts forever."""
 
     def steps():
         yield
@@ -148,4 +148,4 @@ def test_a_computation_that_has_failed_does_not_ask_for_further_parts() -> None:
 
 
 def test_a_scan_without_count_returns_a_small_set_whole_and_in_order():
-    assert ask("sscan s 0") == [[b"0", sorted(FILL[2:])]]
+    assert replies_to("sscan s 0") == [[b"0", sorted(FILL[2:])]]

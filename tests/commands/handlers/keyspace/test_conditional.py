@@ -1,4 +1,4 @@
-"""Locks without scripts: SET NX takes one, DELEX IFEQ gives it back if it is still one's own."""
+"""Locks without scripts: SET NX acquires one, and DELEX IFEQ releases it if the caller still holds it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from tests.api.resp_harness import Harness
 
 
-def test_lock_is_released_by_its_holder_alone(sadik: Harness) -> None:
+def test_only_the_holder_can_release_a_lock(sadik: Harness) -> None:
     assert sadik("SET", "job", "mine", "NX", "PX", 10_000) == b"+OK\r\n"
     assert sadik("SET", "job", "theirs", "NX") == b"$-1\r\n"
     assert sadik("DELEX", "job", "IFEQ", "theirs") == b":0\r\n"
@@ -16,16 +16,16 @@ def test_lock_is_released_by_its_holder_alone(sadik: Harness) -> None:
     assert sadik("SET", "job", "theirs", "NX") == b"+OK\r\n"
 
 
-def test_expired_lock_belongs_to_nobody(sadik: Harness) -> None:
-    """Not even to who wrote it, when somebody else has it since."""
+def test_expired_lock_matches_no_condition(sadik: Harness) -> None:
+    """Its former holder cannot release it either, since another client may have acquired it."""
     sadik("SET", "job", "mine", "NX", "PX", 10)
     sadik.clock.now_ms += 20
     assert sadik("DELEX", "job", "IFEQ", "mine") == b":0\r\n"
     assert sadik("DELEX", "job", "IFNE", "mine") == b":0\r\n"
 
 
-def test_other_conditions(sadik: Harness) -> None:
-    """As Redis 8.4 has them, but for digests."""
+def test_delex_with_ifne_no_condition_or_invalid_conditions(sadik: Harness) -> None:
+    """The conditions are those of Redis 8.4, except for digests."""
     for condition, deleted in ((("IFNE", "v"), 0), (("IFNE", "w"), 1), ((), 1)):
         sadik("SET", "k", "v")
         assert sadik("DELEX", "k", *condition) == b":%d\r\n" % deleted
@@ -52,7 +52,7 @@ def test_set_takes_one_condition(sadik: Harness) -> None:
 
 
 @pytest.mark.parametrize("creation", ["HSET k f v", "SADD k m", "ZADD k 1 m", "RPUSH k m", "XADD k 1 f v"])
-def test_only_a_condition_needs_a_string(sadik: Harness, creation: str) -> None:
+def test_delex_needs_a_string_only_with_a_condition(sadik: Harness, creation: str) -> None:
     created = sadik(*creation.split())
     assert sadik("DELEX", "k", "IFNE", "v").startswith(b"-WRONGTYPE")
     assert [sadik(name, "k") for name in ("DELEX", "EXISTS", "DELEX")] == [b":1\r\n", b":0\r\n", b":0\r\n"]

@@ -1,4 +1,4 @@
-"""COPY, RENAME and RENAMENX: what goes along, and what becomes of writes meanwhile."""
+"""COPY, RENAME and RENAMENX: what is preserved, and what happens to concurrent writes."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ NO_KEY = b"-ERR no such key\r\n"
 
 
 @pytest.mark.parametrize("name", [b"COPY", b"RENAME", b"RENAMENX"])
-def test_all_siblings_go_along_with_expiry_and_metadata(name):
-    """Also in a bucket of its own time to live, which is for new values."""
+def test_all_siblings_are_copied_with_expiry_and_metadata(name):
+    """This also holds in a bucket with a default TTL, which applies only to new values."""
 
     async def scenario():
         async with running() as world:
@@ -38,7 +38,7 @@ def test_all_siblings_go_along_with_expiry_and_metadata(name):
     asyncio.run(scenario())
 
 
-def test_names_that_are_taken_missing_or_the_same():
+def test_existing_missing_and_identical_key_names():
     async def scenario():
         async with running() as world:
             client = world.connect()
@@ -67,7 +67,7 @@ def test_names_that_are_taken_missing_or_the_same():
     asyncio.run(scenario())
 
 
-def test_within_exec_a_rename_is_done_in_its_place():
+def test_rename_within_exec_keeps_its_order():
     async def scenario():
         async with running() as world:
             client = world.connect()
@@ -79,7 +79,7 @@ def test_within_exec_a_rename_is_done_in_its_place():
     asyncio.run(scenario())
 
 
-def test_what_is_written_to_the_old_name_meanwhile_stays():
+def test_concurrent_write_to_the_old_name_survives():
     """The delete covers what was copied, and nothing else."""
 
     async def scenario():
@@ -111,12 +111,12 @@ get c|rename c d|get d|sort u
 @needs_redis
 def test_all_types_are_copied_as_redis_copies_them(redis):
     commands = [words_of(line) for line in LINES.strip().replace("\n", "|").split("|")][:-1]
-    for sent, own, theirs in zip(commands, replies(commands), expected(redis, commands), strict=True):
-        assert flat(own) == flat(theirs), sent
+    for sent, ours, theirs in zip(commands, replies(commands), expected(redis, commands), strict=True):
+        assert flat(ours) == flat(theirs), sent
 
 
 def test_a_collection_that_changes_while_it_is_renamed_loses_nothing():
-    """Each member is under the new name or the old one in the end, wherever the keys live."""
+    """Each member ends up under the new name or the old one, whichever nodes hold the keys."""
 
     async def scenario():
         async with Cluster(5) as cluster:

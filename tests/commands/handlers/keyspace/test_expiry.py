@@ -1,4 +1,4 @@
-"""Times to live: of a value's own, of its bucket, and what changes them."""
+"""TTLs: a value's own, the default of its bucket, and the commands that change them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_expired_values_are_gone_without_a_write(sadik: Harness) -> None:
 
 
 def test_changing_the_expiry_keeps_metadata_and_set_drops_it(sadik: Harness) -> None:
-    """The content type given over HTTP belongs to the value, not to the time it has left."""
+    """The content type set over HTTP belongs to the value, so a new TTL keeps it."""
     record = sadik.record(b"k")
     record.put(b"v", metadata=b"type")
     sadik.store(record)
@@ -45,7 +45,7 @@ def test_changing_the_expiry_keeps_metadata_and_set_drops_it(sadik: Harness) -> 
         ("SADIK.PUT", "k", "", "v"),
     ],
 )
-def test_values_without_a_time_to_live_get_that_of_the_bucket(
+def test_values_without_a_ttl_get_the_default_of_the_bucket(
     sadik: Harness, command: tuple[str | int, ...]
 ) -> None:
     """Whichever command first writes the value."""
@@ -54,8 +54,8 @@ def test_values_without_a_time_to_live_get_that_of_the_bucket(
     assert sadik("PTTL", "k") == b":5000\r\n"
 
 
-def test_a_time_of_its_own_or_persist_wins_over_that_of_the_bucket(sadik: Harness) -> None:
-    """The bucket's is a default, not a limit."""
+def test_explicit_ttl_or_persist_overrides_the_default_of_the_bucket(sadik: Harness) -> None:
+    """The bucket's TTL is a default, not a limit."""
     sadik.set_properties(ttl_ms=5000)
     sadik("SET", "k", "v", "PX", 9000)
     sadik.clock.now_ms += 1

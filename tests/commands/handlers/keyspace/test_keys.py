@@ -33,7 +33,7 @@ def test_every_way_to_remove_a_key_writes_a_tombstone(sadik: Harness, command: t
 
 @pytest.mark.parametrize("command", [("DEL", "k"), ("GETDEL", "k"), ("EXPIRE", "k", -1), ("PERSIST", "k")])
 def test_commands_on_a_missing_key_write_nothing(sadik: Harness, command: tuple[str | int, ...]) -> None:
-    """Tombstones of keys that never were would fill the store."""
+    """Tombstones for keys that never existed would fill the store."""
     sadik(*command)
     assert sadik.stored() == {}
 
@@ -68,7 +68,7 @@ def test_scan_walks_every_key_once_from_any_cursor(sadik: Harness) -> None:
     )
 
 
-def test_scan_of_another_type_goes_on_with_empty_pages(sadik: Harness) -> None:
+def test_scan_for_another_type_advances_with_empty_pages(sadik: Harness) -> None:
     """The cursor must still reach the end."""
     for number in range(12):
         sadik("SET", number, "v")
@@ -78,13 +78,13 @@ def test_scan_of_another_type_goes_on_with_empty_pages(sadik: Harness) -> None:
 
 
 @pytest.mark.parametrize("cursor", ["9223372036854775808", str(1 << 52), "-1", "", "1 ", "+1", "x", "1" * 30])
-def test_cursors_that_are_none_are_refused(sadik: Harness, cursor: str) -> None:
-    """Redis' own words, because clients look for them."""
+def test_invalid_cursors_are_refused(sadik: Harness, cursor: str) -> None:
+    """The error text is that of Redis, because clients match it."""
     assert sadik("SCAN", cursor) == b"-ERR invalid cursor\r\n"
 
 
 def test_scan_counts_are_bounded(sadik: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """COUNT is a hint: one client cannot hold the loop with a large one."""
+    """COUNT is a hint, so a client cannot block the event loop with a large one."""
     seen: list[int] = []
     inner = sadik.server.node.listing.page
     monkeypatch.setattr(
@@ -96,8 +96,8 @@ def test_scan_counts_are_bounded(sadik: Harness, monkeypatch: pytest.MonkeyPatch
     assert seen == [SCAN_COUNT_MAX]
 
 
-def test_flushes_hide_everything_and_only_what_was_there(sadik: Harness) -> None:
-    """FLUSHDB the bucket in use, FLUSHALL those that SELECT reaches, none of the others."""
+def test_flushdb_and_flushall_hide_only_earlier_keys_of_their_buckets(sadik: Harness) -> None:
+    """FLUSHDB flushes the current bucket. FLUSHALL flushes those that SELECT reaches, but no named ones."""
     for bucket in ("0", "7", "named"):
         sadik("SADIK.USE", bucket)
         sadik("SET", "k", "v")
@@ -115,7 +115,7 @@ def test_flushes_hide_everything_and_only_what_was_there(sadik: Harness) -> None
 
 
 def test_idle_time_counts_from_the_last_write(sadik: Harness) -> None:
-    """Reads are not noted, so they do not begin it anew."""
+    """Reads are not tracked, so they do not reset it."""
     sadik("SET", "k", "v")
     sadik.clock.now_ms += 7900
     sadik("GET", "k")

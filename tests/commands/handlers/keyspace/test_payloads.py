@@ -103,22 +103,22 @@ def test_a_dump_has_the_sum_of_a_counter_and_the_union_of_hyperloglogs(sadik):
 def test_other_clients_are_served_during_long_payloads():
     async def scenario():
         async with serving(1, "plain") as nodes:
-            one, other = nodes.caller("n1"), nodes.caller("n1")
+            client, other = nodes.caller("n1"), nodes.caller("n1")
             value = rdb.RdbList([b"x"] * 29_999 + [b"last"])
-            await one.send(["RESTORE", "k", 0, encode_payload(value)])
+            await client.send(["RESTORE", "k", 0, encode_payload(value)])
             assert await other("RPUSH", "k", "first") == 1
-            assert (await one.take())[0].text.startswith("BUSYKEY")
-            assert await one("RESTORE", "k", 0, encode_payload(value), "REPLACE") == OK
-            assert await one("LLEN", "k") == 30_000
-            await one.send(["DUMP", "k"])
+            assert (await client.take())[0].text.startswith("BUSYKEY")
+            assert await client("RESTORE", "k", 0, encode_payload(value), "REPLACE") == OK
+            assert await client("LLEN", "k") == 30_000
+            await client.send(["DUMP", "k"])
             assert await other("RPOP", "k") == "last"
-            assert decode_payload((await one.take())[0].encode("latin-1")) == value
+            assert decode_payload((await client.take())[0].encode("latin-1")) == value
 
     run(scenario())
 
 
 @pytest.mark.deep
-def test_a_forwarded_restore_outlasts_the_time_limit_but_not_its_link(monkeypatch):
+def test_forwarded_restore_outlasts_the_timeout_but_fails_with_its_link(monkeypatch):
     monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 1024)
 
     async def scenario():

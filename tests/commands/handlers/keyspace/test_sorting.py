@@ -42,7 +42,7 @@ def test_a_long_list_is_sorted_and_stored_whole(redis):
 
 @needs_redis
 @pytest.mark.parametrize("nodes", [1, 4])
-def test_steps_give_the_same_replies(redis, monkeypatch, nodes):
+def test_sorting_in_steps_gives_the_same_replies(redis, monkeypatch, nodes):
     """With four nodes, parts run twice for the keys that their node lacks."""
     monkeypatch.setattr(sorting, "STEP", 3)
     numbers = [number * 7 % 11 for number in range(11)]

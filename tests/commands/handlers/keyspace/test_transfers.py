@@ -1,4 +1,4 @@
-"""MOVE and COPY into another database: other clients, failures, rights and limits."""
+"""MOVE and COPY into another database: concurrent clients, failures, permissions and limits."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.node.cluster import run
 from tests.rdb.samples import LATER_MS
 
 
-def before(monkeypatch, step: str, events: list) -> None:
-    """Let one of some events happen before each such step of a transfer."""
+def inject_before(monkeypatch, step: str, events: list) -> None:
+    """Run the next of the events, if any is left, before each call of this step of a transfer."""
     original = getattr(TransferEnd, step)
 
     async def delayed(*arguments, **options):
@@ -31,28 +31,28 @@ def before(monkeypatch, step: str, events: list) -> None:
 def test_no_write_during_a_move_is_lost(bucket, monkeypatch):
     async def scenario():
         async with serving(3, bucket) as nodes:
-            mover, writer, there = (nodes.caller(name) for name in nodes.names)
-            await there("SELECT", 1)
+            mover, writer, target_reader = (nodes.caller(name) for name in nodes.names)
+            await target_reader("SELECT", 1)
             await writer.pipeline([["MSET", "a", 0, "b", 0, "c", 0], ["HSET", "h", "f", 1, "g", 2]])
             events = [lambda: writer("INCR", "a")] * 2
-            before(monkeypatch, "remove", events)
+            inject_before(monkeypatch, "remove", events)
             assert await mover("MOVE", "a", 1) == 1
             events += [lambda: writer("INCR", "b")] * 5
             assert "remains in the source database" in (await mover("MOVE", "b", 1)).text
             events.append(lambda: writer("MOVE", "c", 2))
             assert await mover("MOVE", "c", 1) == 0
             assert await writer("MGET", "a", "b", "c") == [None, "5", None]
-            assert await there("MGET", "a", "b", "c") == ["2", None, None]
+            assert await target_reader("MGET", "a", "b", "c") == ["2", None, None]
             await writer("HPEXPIREAT", "h", LATER_MS, "FIELDS", 1, "g")
             changes = [["HPEXPIREAT", "h", LATER_MS, "FIELDS", 1, "f"], ["HPERSIST", "h", "FIELDS", 1, "g"]]
             events.append(lambda: writer.pipeline(changes))
             assert await mover("MOVE", "h", 1) == 1
-            assert await there("HPEXPIRETIME", "h", "FIELDS", 2, "f", "g") == [LATER_MS, -1]
+            assert await target_reader("HPEXPIRETIME", "h", "FIELDS", 2, "f", "g") == [LATER_MS, -1]
             await writer("XADD", "x", "1-1", "f", "v")
             await writer("XGROUP", "CREATE", "x", "g", 0)
             events.append(lambda: writer("XREADGROUP", "GROUP", "g", "ann", "STREAMS", "x", ">"))
             assert await mover("MOVE", "x", 1) == 1
-            assert await there("XPENDING", "x", "g") == [1, "1-1", "1-1", [["ann", "1"]]]
+            assert await target_reader("XPENDING", "x", "g") == [1, "1-1", "1-1", [["ann", "1"]]]
             assert await writer("EXISTS", "x") == 0
 
     run(scenario())
@@ -67,7 +67,7 @@ def test_a_move_that_fails_keeps_the_key(bucket, step, monkeypatch):
             client = nodes.caller("n1")
             await client("SADD", "k", "a", "b")
             assert await client("SADIK.QUORUM", "PR", 2, "PW", 2) == OK
-            before(monkeypatch, step, [lambda: nodes.cut_off("n1")])
+            inject_before(monkeypatch, step, [lambda: nodes.cut_off("n1")])
             failure = await client("MOVE", "k", 1)
             assert ("the move may have been applied" in failure.text) == (step == "remove")
             await nodes.rest()
@@ -78,7 +78,7 @@ def test_a_move_that_fails_keeps_the_key(bucket, step, monkeypatch):
 
 
 @pytest.mark.usefixtures("quick_passwords")
-def test_the_user_needs_the_right_to_write_the_other_database():
+def test_user_needs_write_permission_for_the_target_database():
     async def scenario():
         async with running(configuration(secret=b"the secret of the nodes")) as world:
             password = await world.server.logins.hash_password(b"a good password")

@@ -25,7 +25,7 @@ def sender(cluster: Cluster, name: str) -> Callable[..., Awaitable[Any]]:
 
 
 def limit_time(cluster: Cluster, script_max_ms: int) -> None:
-    """Give scripts less time. No client must have connected yet."""
+    """Set the script timeout. Call this before any client connects."""
     for life in cluster.lives.values():
         config = life.node.config
         life.node.config = replace(config, resp=replace(config.resp, script_max_ms=script_max_ms))
@@ -35,7 +35,7 @@ def flat(pairs: Iterable[tuple[Any, Any]]) -> list[Any]:
     return [part for pair in pairs for part in pair]
 
 
-def on_node(story: Callable[[Send, World], Awaitable[None]], **resp: int) -> None:
+def on_node(scenario: Callable[[Send, World], Awaitable[None]], **resp: int) -> None:
     """Run a test with one client, whose replies are decoded; an error is a ``CommandError``."""
 
     async def run() -> None:
@@ -43,9 +43,9 @@ def on_node(story: Callable[[Send, World], Awaitable[None]], **resp: int) -> Non
             client = world.connect()
 
             async def send(*words: str | int | bytes) -> Any:
-                given = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-                return decode(await client.call(*given))
+                arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+                return decode(await client.call(*arguments))
 
-            await story(send, world)
+            await scenario(send, world)
 
     asyncio.run(run())

@@ -1,4 +1,4 @@
-"""Compiled Lua does the same without tail calls, and knows the line of each call."""
+"""Removing tail calls from Lua bytecode preserves its behaviour, and keeps the line of each call."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ return two(), #list, list[#list]
 
 
 @pytest.mark.parametrize("length", [0, 3, 30_000])
-def test_calls_take_the_place_of_tail_calls(length: int) -> None:
-    """In functions within functions, and beside lists so long that numbers stand among the instructions."""
+def test_tail_calls_are_replaced_by_ordinary_calls(length: int) -> None:
+    """Also in nested functions, and next to table constructors so long that data words sit among the
+    instructions."""
     lua = lua51.LuaRuntime(encoding=None, unpack_returned_tuples=True)
     source = NESTED % b",".join(b"%d" % number for number in range(1, length + 1))
     compiled = lua.eval("string.dump(loadstring(...))", source)

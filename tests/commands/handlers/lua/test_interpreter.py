@@ -1,4 +1,4 @@
-"""Patterns matched by Lua functions find what Lua's own find, and can be stopped."""
+"""Pattern matching implemented in Lua gives the results of the built-in functions, and can be interrupted."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ end
 
 
 def functions(*, own: bool) -> Any:
-    """Applies every function to a text, a pattern and a replacement."""
+    """Return a Lua function that applies every matching function to a text, a pattern and a replacement."""
     lua = lua51.LuaRuntime(encoding="latin-1")
     if own:
         lua.execute(resources.files("sadik.commands.handlers.lua").joinpath("patterns.lua").read_bytes())(0)
@@ -59,14 +59,14 @@ def functions(*, own: bool) -> Any:
 
 
 def test_same_results_as_the_original_functions() -> None:
-    """A malformed pattern is an error from the start; the original may not get to its end."""
-    draw = random.Random(5)
+    """Our functions refuse a malformed pattern up front, whereas the originals may never reach the error."""
+    rng = random.Random(5)
     original, own = functions(own=False), functions(own=True)
     compared, refusals = 0, []
     for _ in range(6000):
-        pattern = "".join(draw.choices(PARTS, k=draw.randrange(1, 6)))
-        text = "".join(draw.choices(TEXTS, k=draw.randrange(9)))
-        value = draw.choice(("z", "%1", "<%0>", "%%"))
+        pattern = "".join(rng.choices(PARTS, k=rng.randrange(1, 6)))
+        text = "".join(rng.choices(TEXTS, k=rng.randrange(9)))
+        value = rng.choice(("z", "%1", "<%0>", "%%"))
         try:
             found = own(text, pattern, value)
         except lua51.LuaError as error:

@@ -1,4 +1,4 @@
-"""``struct`` and ``cmsgpack`` read whole numbers as C does: exactly, and then rounded once to a double."""
+"""``struct`` and ``cmsgpack`` read integers as C does: exactly, and then rounded once to a double."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.node.cluster import run
 pytest.importorskip("lupa.lua51")
 
 
-def answers(expression: str, arguments: list[bytes]) -> list[Any]:
-    """The value of an expression in ``x`` for each argument. Numbers come with all their digits."""
+def evaluate(expression: str, arguments: list[bytes]) -> list[Any]:
+    """Evaluate a Lua expression in ``x`` for each argument. Numbers are returned with all their digits."""
     script = f"""
         local found = {{}}
         for place, x in ipairs(ARGV) do
@@ -32,7 +32,7 @@ def answers(expression: str, arguments: list[bytes]) -> list[Any]:
 
 
 def edges(size: int) -> list[bytes]:
-    """Numbers beside zero and beside both ends, most significant byte first."""
+    """Return big-endian integers near zero and near both ends of the range."""
     rng = random.Random(size)
     starts = [first + rest * count for first, rest in EDGES for count in range(size)]
     return [(start + rng.randbytes(size))[:size] for start in starts * 4]
@@ -42,16 +42,16 @@ EDGES = ((b"\xff", b"\xff"), (b"\x7f", b"\xff"), (b"\x80", b"\0"), (b"\0", b"\0"
 
 
 @pytest.mark.parametrize("option", ["i1", "i3", "i4", "i5", "i7", "I7", "i8", "I8", "i16"])
-def test_struct_reads_whole_numbers(option: str) -> None:
+def test_struct_reads_integers(option: str) -> None:
     texts = edges(int(option[1:]))
     expected = [float(int.from_bytes(text[-8:], "big", signed=option[0] == "i")) for text in texts]
-    assert [*map(float, answers(f"struct.unpack('>{option}', x)", texts))] == expected
+    assert [*map(float, evaluate(f"struct.unpack('>{option}', x)", texts))] == expected
 
 
 @pytest.mark.parametrize("mark", [b"\xd3", b"\xcf"])
-def test_cmsgpack_reads_all_numbers_of_64_bits_with_a_sign(mark: bytes) -> None:
+def test_cmsgpack_reads_all_64_bit_integers_as_signed(mark: bytes) -> None:
     expected = [float(int.from_bytes(text, "big", signed=True)) for text in edges(8)]
-    assert [*map(float, answers("cmsgpack.unpack(x)", [mark + text for text in edges(8)]))] == expected
+    assert [*map(float, evaluate("cmsgpack.unpack(x)", [mark + text for text in edges(8)]))] == expected
 
 
 @pytest.mark.parametrize(
@@ -66,4 +66,4 @@ def test_cmsgpack_reads_all_numbers_of_64_bits_with_a_sign(mark: bytes) -> None:
     ],
 )
 def test_numbers_are_written_as_by_redis(expression: str, given: bytes, expected: bytes) -> None:
-    assert answers(expression, [given]) == [expected.decode("latin-1")]
+    assert evaluate(expression, [given]) == [expected.decode("latin-1")]

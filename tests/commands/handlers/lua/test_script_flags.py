@@ -1,4 +1,4 @@
-"""The first line of a script: its language, and flags that hold."""
+"""The shebang line of a script: its language, and the enforcement of its flags."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.api.resp_node import World
 from tests.commands.handlers.lua.clients import Send, on_node
 
 
-def test_first_line_names_flags() -> None:
+def test_flags_are_parsed_from_the_shebang() -> None:
     assert flags_of(b"return 1") is None
     assert flags_of(b"#!lua\nreturn 1") == flags_of(b"#!lua flags=\n") == frozenset()
     assert flags_of(b"#!lua  flags=no-writes \r\n") == {b"no-writes"}
@@ -31,18 +31,18 @@ def test_first_line_names_flags() -> None:
         (b"#!lua flags\n", "Unknown lua shebang option: flags"),
     ],
 )
-def test_first_line_with_anything_else_is_refused(line: bytes, refusal: str) -> None:
+def test_invalid_shebang_is_refused(line: bytes, refusal: str) -> None:
     with pytest.raises(CommandError) as found:
         flags_of(line)
     assert str(found.value) == f"ERR {refusal}"
 
 
-def test_lines_keep_their_numbers() -> None:
+def test_removing_the_shebang_keeps_line_numbers() -> None:
     assert body_of(b"#!lua\nreturn 1") == b"\nreturn 1"
     assert body_of(b"return '#!'\n") == b"return '#!'\n"
 
 
-def test_script_without_writes_writes_nothing() -> None:
+def test_no_writes_flag_is_enforced() -> None:
     pytest.importorskip("lupa.lua51")
 
     async def scenario(send: Send, world: World) -> None:
