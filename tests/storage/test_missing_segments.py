@@ -149,7 +149,7 @@ def test_directory_without_its_manifest_is_unverified(kept: str) -> None:
         engine = open_log(files)
 
 
-def test_damaged_manifest_counts_as_missing_unless_it_can_be_recovered() -> None:
+def test_damaged_manifest_gives_all_data_or_an_unverified_log() -> None:
     files = SimFiles()
     expected = stored(files)
     path = f"{DIRECTORY}/MANIFEST"

@@ -1,4 +1,4 @@
-"""Snapshots of the index: whatever is wrong with one changes no answer."""
+"""Index snapshots: no damage to a snapshot changes the result of a read."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.storage.small_log import COUNT, NEWEST, SNAPSHOT, outcomes, written
 
 
 @pytest.mark.parametrize("kind", ["deleted", "flipped", "cut", "longer", "another's", "empty", "unreadable"])
-def test_bad_snapshot_changes_no_answer(kind: str) -> None:
-    """It is derived; the data decides."""
+def test_bad_snapshot_does_not_change_reads(kind: str) -> None:
+    """A snapshot is derived data. The segment is authoritative."""
     files = SimFiles()
     written(files)
     other = SimFiles()
@@ -21,15 +21,15 @@ def test_bad_snapshot_changes_no_answer(kind: str) -> None:
     engine.put(digest(0), b"n", b"another history")
     engine.close()
     size = len(files.content(SNAPSHOT))
-    for place in range(size if kind in ("flipped", "cut") else 1):
+    for offset in range(size if kind in ("flipped", "cut") else 1):
         copy = files.fork()
         match kind:
             case "deleted":
                 copy.remove(SNAPSHOT)
             case "flipped":
-                copy.flip(SNAPSHOT, place)
+                copy.flip(SNAPSHOT, offset)
             case "cut":
-                copy.open(SNAPSHOT, write=True).truncate(place)
+                copy.open(SNAPSHOT, write=True).truncate(offset)
             case "longer":
                 copy.open(SNAPSHOT, write=True).write_at(b"x", size)
             case "empty":
@@ -44,17 +44,16 @@ def test_bad_snapshot_changes_no_answer(kind: str) -> None:
         assert contents(engine) == dict(zip(map(digest, range(COUNT)), NEWEST, strict=True))
 
 
-def test_snapshot_that_points_to_wrong_places_is_corrected_by_the_data() -> None:
-    """Sound by its own checks, and wrong: the record's digest and check show it, the segment is looked
-    through.
-    """
+def test_snapshot_with_wrong_offsets_is_corrected_from_the_segment() -> None:
+    """The snapshot's checksums are valid. The record's digest and checksum reveal the error and cause a
+    scan."""
     files = SimFiles()
     written(files)
     data = bytearray(files.content(SNAPSHOT))
     first, second = data[snapshot.HEAD_BYTES + 24 :][:4], data[snapshot.HEAD_BYTES + 40 * 14 + 24 :][:4]
     for number in range(COUNT + 6):
-        place = snapshot.HEAD_BYTES + 40 * number + 24
-        data[place : place + 4] = first if number % 2 else second
+        offset = snapshot.HEAD_BYTES + 40 * number + 24
+        data[offset : offset + 4] = first if number % 2 else second
     entries = bytes(data[snapshot.HEAD_BYTES :])
     head = bytes(data[: snapshot.HEAD_BYTES - 8]) + segment.crc32c(entries).to_bytes(4, "little")
     files.damage(SNAPSHOT, 0, head + segment.crc32c(head).to_bytes(4, "little") + entries)

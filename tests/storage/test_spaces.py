@@ -1,4 +1,4 @@
-"""Spaces: what a retired one held goes, however many there were."""
+"""Spaces: the data of a retired space is freed, however many spaces there have been."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FIRST = f"{DIRECTORY}/0000000001.segment"
 LAST = b"\xff" * 16
 
 
-def test_retired_space_goes_from_disk_and_memory() -> None:
+def test_retired_space_is_freed_on_disk_and_in_memory() -> None:
     files = SimFiles()
     engine = open_log(files)
     for number in range(200):
@@ -30,7 +30,7 @@ def test_retired_space_goes_from_disk_and_memory() -> None:
 
 
 def test_seventy_thousand_flushes_of_a_bucket_leave_nothing_behind() -> None:
-    """Each gives the bucket a new space; their numbers must not fill the index up."""
+    """Each flush gives the bucket a new space, and their numbers must not fill up the index."""
     index = keydir.Keydir(1)
     handle = index.attach(bytearray(1 << 10), bytes(16), 0)
     codec = segment.Codec(bytes(16))
@@ -43,12 +43,13 @@ def test_seventy_thousand_flushes_of_a_bucket_leave_nothing_behind() -> None:
     assert index.spaces_known() == [70_000]
 
 
-def test_a_restart_after_seventy_thousand_flushes_counts_what_is_there() -> None:
-    """Opening the log meets the records of all those spaces again, until compaction has dropped them."""
+def test_restart_after_seventy_thousand_flushes_counts_only_the_live_space() -> None:
+    """Opening the log reads the records of all those spaces again, until compaction has dropped them."""
     index = keydir.Keydir(1)
     handle = index.attach(bytearray(1 << 10), bytes(16), 0)
     for space in range(1, 70_001):
-        # As the segment kernel's scan gives a record; the next one takes its key's place.
+        # An entry as the segment kernel's scan returns it. The next one replaces it, because it has the same
+        # key.
         index.load(handle, struct.pack("<16sQIIIB3x", digest(1), space, 0, 48, space, 0))
     index.settle()
     assert index.spaces_known() == [70_000]

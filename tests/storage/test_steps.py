@@ -1,4 +1,4 @@
-"""The steps of the log engine on the simulated disk: whole, in order, and for good once they are dropped."""
+"""The log engine's steps on the simulated disk are atomic and ordered, and a dropped step never returns."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def step(engine: LogEngine, number: int, size: int = 100) -> int:
 
 
 def after(*numbers: int, size: int = 100) -> State:
-    """What these calls of ``step`` leave."""
+    """Return the state that these calls of ``step`` leave."""
     values = {digest(2 * number + half): bytes([number]) * size for number in numbers for half in range(2)}
     return (b"%d" % numbers[-1] if numbers else None), dict(values)
 
@@ -52,7 +52,7 @@ def backup(engine: LogEngine, files: SimFiles) -> SimFiles:
     while not checkpoint.is_durable:
         engine.sync()
     copy = SimFiles(directories=[DIRECTORY])
-    for name, path in [("FORMAT", f"{DIRECTORY}/FORMAT"), *(one[:2] for one in checkpoint.files())]:
+    for name, path in [("FORMAT", f"{DIRECTORY}/FORMAT"), *(file[:2] for file in checkpoint.files())]:
         write_whole(copy.open(f"{DIRECTORY}/{name}", create=True), files.content(path), 0)
     checkpoint.manifest().write(copy, DIRECTORY)
     checkpoint.release()
@@ -60,11 +60,11 @@ def backup(engine: LogEngine, files: SimFiles) -> SimFiles:
 
 
 class Stream:
-    """Random steps among other calls.
+    """Runs random steps among other engine calls.
 
     Attributes:
-        states: Those that a power cut may leave, from the last durable one to the newest.
-        unsure: What a step that has not returned would leave.
+        states: The states that a power cut may leave, from the last durable one to the newest.
+        unsure: The state that a step which has not returned would leave.
     """
 
     def __init__(self, seed: int) -> None:
@@ -81,7 +81,7 @@ class Stream:
         return open_log(files or self.files, seed=seed, segment_bytes=self.segment_bytes)
 
     def live(self, calls: int) -> None:
-        """Open, check what is there, and go on. Raises what ends the process."""
+        """Open the engine, check its state, and make random calls. Raise the error that ends the process."""
         engine = self.open()
         found = state(engine)
         assert found in (self.states if self.may_have_lost else self.states[-1:]) + self.unsure
@@ -116,7 +116,7 @@ class Stream:
             engine.maintain(self.rng.choice((500, 1 << 14)))
 
     def _sync(self, engine: LogEngine) -> None:
-        """Some steps come while the sync runs."""
+        """Sync, sometimes with a step while the sync is in flight."""
         covered = len(self.states) - 1
         if (request := engine.sync_begin()) is not None:
             try:
@@ -145,8 +145,8 @@ class Stream:
         self.states.append(self.unsure.pop())
 
 
-def lives(stream: Stream, *, faults: bool) -> None:
-    """Twelve lives. Each ends at a random operation, many of them within the open."""
+def run_with_crashes(stream: Stream, *, faults: bool) -> None:
+    """Run the process twelve times. Each run crashes at a random operation, often during the open."""
     files, rng = stream.files, stream.rng
     for _ in range(12):
         for _ in range(rng.randrange(4) if faults else 0):
@@ -174,7 +174,7 @@ def lives(stream: Stream, *, faults: bool) -> None:
 @pytest.mark.parametrize("first", range(0, 60, 20))
 def test_any_crash_leaves_a_prefix_of_whole_steps_with_all_that_were_synced(first: int, faults: bool) -> None:
     for seed in range(first, first + 20):
-        lives(Stream(seed), faults=faults)
+        run_with_crashes(Stream(seed), faults=faults)
 
 
 def test_head_of_a_step_has_these_bytes() -> None:
@@ -231,8 +231,8 @@ def cut_between_segments() -> SimFiles:
     return files
 
 
-def test_steps_behind_a_lost_end_of_a_segment_stay_dropped() -> None:
-    """Later steps hide that one is missing. Neither an open nor a backup nor compaction brings them back."""
+def test_steps_after_a_lost_segment_end_stay_dropped() -> None:
+    """Later steps hide the gap. Neither an open, a backup nor compaction may resurrect the dropped steps."""
     files = cut_between_segments()
     numbers = [1, 2]
     for number in range(6, 10):
@@ -247,12 +247,12 @@ def test_steps_behind_a_lost_end_of_a_segment_stay_dropped() -> None:
         files.kill()
 
 
-def test_backup_after_a_power_cut_does_not_take_a_torn_tail_for_rot() -> None:
+def test_backup_after_a_power_cut_does_not_mistake_a_torn_tail_for_corruption() -> None:
     files = cut_between_segments()
     assert open_log(backup(open_log(files), files)).losses == 0
 
 
-def test_tails_without_room_for_a_copy_keep_their_steps() -> None:
+def test_tails_without_space_for_a_copy_keep_their_steps() -> None:
     files = cut_between_segments()
     files.inject(Fault("create", errno.ENOSPC, "*.segment"))
     engine = open_log(files)
@@ -263,7 +263,7 @@ def test_tails_without_room_for_a_copy_keep_their_steps() -> None:
 
 @pytest.mark.parametrize("failed_sync", [False, True])
 def test_power_cut_in_an_open_that_copies_steps_leaves_whole_ones(failed_sync: bool) -> None:
-    """The steps are only in the memory of the system, and their copy takes several segments."""
+    """The steps are only in the page cache, and their copy takes several segments."""
     files = SimFiles()
     engine = open_log(files)
     for number in range(1, 9):
@@ -290,7 +290,7 @@ def test_power_cut_in_an_open_that_copies_steps_leaves_whole_ones(failed_sync: b
 
 
 def test_record_of_a_refused_step_does_not_fill_a_hole_in_the_next_one() -> None:
-    """Both have the same places and numbers, and a power cut may undo the roll-back."""
+    """Both have the same offsets and sequence numbers, and a power cut may undo the rollback."""
     files = SimFiles()
     engine = open_log(files)
     step(engine, 1)
@@ -356,11 +356,11 @@ def test_only_steps_that_store_no_live_value_use_the_reserve() -> None:
     with pytest.raises(StorageFull):
         step(engine, 2)
     assert state(engine) == after(1)
-    buried = batch_of({digest(2): b"tombstone"}, segment.FLAG_DEAD)
-    engine.write_step(buried, [], system)
+    tombstones = batch_of({digest(2): b"tombstone"}, segment.FLAG_DEAD)
+    engine.write_step(tombstones, [], system)
     files.capacity_bytes -= 5000
     with pytest.raises(StorageFull):
-        engine.write_step(buried, [], system)
+        engine.write_step(tombstones, [], system)
     engine.write_step(None, [digest(2)], system)
     engine.write_step(batch_of({digest(3): b""}), [digest(3)], system)
     files.kill()
@@ -370,7 +370,7 @@ def test_only_steps_that_store_no_live_value_use_the_reserve() -> None:
 def test_position_that_is_written_over_and_over_needs_no_manifest_and_is_compacted_away() -> None:
     files = SimFiles()
     engine = open_log(files, segment_bytes=1 << 16)
-    # An old dead record in a segment that stays. No removal behind it may be dropped.
+    # An old dead record in a segment that stays, so no later removal may be dropped.
     engine.put_many([(digest(number), b"name", bytes(600)) for number in (0, *range(100))])
     engine.close()
     engine = open_log(files, segment_bytes=1 << 16)
@@ -398,12 +398,12 @@ def test_removals_of_steps_do_not_pile_up() -> None:
     assert sum(segments(files).values()) < 200_000
 
 
-def rot_newest_head(files: SimFiles) -> None:
+def corrupt_newest_head(files: SimFiles) -> None:
     path = max(segments(files))
     files.flip(path, files.content(path).rindex(b"\0step") + 6)
 
 
-def test_rot_in_the_newest_head_brings_no_dropped_step_back() -> None:
+def test_corrupt_newest_head_resurrects_no_dropped_step() -> None:
     files = cut_between_segments()
     engine = open_log(files)
     for number in (6, 7):
@@ -411,7 +411,7 @@ def test_rot_in_the_newest_head_brings_no_dropped_step_back() -> None:
         engine.sync()
     engine.system_put(b"other", b"comes behind a mark")
     files.kill()
-    rot_newest_head(files)
+    corrupt_newest_head(files)
     engine = open_log(files)
     assert (contents(engine), engine.losses) == (after(1, 2, 6, 7, size=500)[1], 1)
     engine.accept_loss()
@@ -420,12 +420,12 @@ def test_rot_in_the_newest_head_brings_no_dropped_step_back() -> None:
     assert state(open_log(files)) == after(1, 2, 6, 7, 8, size=500)
 
 
-def test_manifest_stands_in_for_a_rotten_head() -> None:
-    """Step 2 is only in a tail, because there was no room for its copy."""
+def test_manifest_makes_up_for_a_corrupt_head() -> None:
+    """Step 2 is only in a tail, because there was no space for its copy."""
     files = cut_between_segments()
     files.inject(Fault("create", errno.ENOSPC, "*.segment"))
     engine = open_log(files)
     step(engine, 6, 500)
     engine.close()
-    rot_newest_head(files)
+    corrupt_newest_head(files)
     assert state(open_log(files)) == after(1, 2, 6, size=500)

@@ -1,4 +1,4 @@
-"""Engines with one mistake each, of the kinds that a first engine has."""
+"""Engines with one mistake each, typical of a first implementation."""
 
 from __future__ import annotations
 

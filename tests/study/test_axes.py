@@ -1,4 +1,4 @@
-"""A plot over settings takes a number as its axis, and the scales that its figures ask for."""
+"""A plot over settings uses a numeric setting as its x axis, and scales that suit its values."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from sadik.study.report import beside_published
 
 
 def test_each_point_is_as_published():
-    """Within 0.02 of the plot, for every strategy, though each seed draws other rings."""
+    """Within 0.02 of the paper's plot for every strategy, although each seed generates different rings."""
     study = find_study("balance")
     compared = beside_published(study, study.run(Options(seed=5, effort=0.5)))
     assert len(compared.rows) == 15

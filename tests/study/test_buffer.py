@@ -1,4 +1,4 @@
-"""``buffer``: what it costs to have writes on disk, and what it saves."""
+"""``buffer``: the latency cost of syncing writes to disk, and the losses that it prevents."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sadik.study import Options, Table, buffer
 
 
 @pytest.mark.torture
-def test_one_copy_of_three_on_disk_costs_no_time_and_saves_nearly_all(
+def test_syncing_one_of_three_replicas_adds_little_latency_and_prevents_most_losses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(buffer, "LOADS", (400,))

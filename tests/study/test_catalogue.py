@@ -1,4 +1,4 @@
-"""Studies by name or file: each is whole, and what is none is told with its cause."""
+"""Finding studies by name or file: each is complete, and an invalid one is refused with the cause."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from sadik.study.catalogue import STUDIES, find_study
         ("import nothing_of_that_name", "No module named"),
     ],
 )
-def test_files_that_are_no_study(tmp_path, text, complaint):
+def test_file_that_is_not_a_study_is_refused(tmp_path, text, complaint):
     """The error names the file and the cause."""
     path = tmp_path / "mine.py"
     if text is not None:
@@ -29,8 +29,8 @@ def test_files_that_are_no_study(tmp_path, text, complaint):
 
 
 @pytest.mark.parametrize("name", STUDIES)
-def test_study_says_what_a_report_needs(name):
-    """Its question, its method, and columns that its plots and the paper's figures have."""
+def test_study_has_the_metadata_that_a_report_needs(name):
+    """Its question, its method, its duration, and the key columns of the paper's results."""
     study = find_study(name)
     assert study.title.endswith("?")
     assert study.method
@@ -39,7 +39,7 @@ def test_study_says_what_a_report_needs(name):
         assert set(study.published.keys) < set(study.published.table.columns)
 
 
-def test_unknown_study_is_told_those_there_are():
+def test_error_for_an_unknown_study_lists_the_available_ones():
     with pytest.raises(InvalidRequest, match="unknown study 'balanc'; available: balance, imbalance"):
         find_study("balanc")
 

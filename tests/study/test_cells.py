@@ -1,4 +1,4 @@
-"""Cells for people: few digits, and as many as an interval supports."""
+"""Table cells are formatted with few digits, and only as many as their interval supports."""
 
 from __future__ import annotations
 

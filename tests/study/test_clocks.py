@@ -1,4 +1,4 @@
-"""``clocks``: what cutting vector clocks costs."""
+"""``clocks``: the cost of truncating vector clocks."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ def table():
     return find_study("clocks").run(Options(effort=0.25, repetitions=2))
 
 
-def test_only_cut_clocks_have_false_siblings(table):
-    """And only where more servers have written than the clock has room for."""
+def test_only_truncated_clocks_have_false_siblings(table):
+    """And only if more servers have written than the clock has entries."""
     for clocks, servers, siblings, false, *_ in table.rows:
         if clocks == "vector clocks, 10 pairs" and servers > 10:
             assert 0 < false < 0.1
@@ -23,8 +23,8 @@ def test_only_cut_clocks_have_false_siblings(table):
             assert (siblings, false) == (1, 0), (clocks, servers)
 
 
-def test_metadata_grows_with_servers_unless_it_is_cut(table):
-    """Bytes at 60 servers by those at 3."""
+def test_metadata_grows_with_servers_unless_it_is_truncated(table):
+    """Compares the bytes at 60 servers with those at 3."""
     for clocks, grows in (
         ("vector clocks", True),
         ("vector clocks, 10 pairs", False),
@@ -34,7 +34,7 @@ def test_metadata_grows_with_servers_unless_it_is_cut(table):
         assert (sizes[-1] > 3.5 * sizes[0]) is grows
 
 
-def test_two_clients_in_turn(table):
+def test_two_alternating_clients_cause_sibling_explosion_only_with_vector_clocks(table):
     """101 writes leave 101 siblings with a clock of server ids, and 2 with dotted version vectors."""
     last = table.parts["turns"].select(writes=101)
     assert dict(zip(last.column("clocks"), last.column("siblings"), strict=True)) == {

@@ -1,4 +1,4 @@
-"""``compare``: the words of ``--vary`` become an experiment, or are refused by name."""
+"""``compare``: the arguments of ``--vary`` become an experiment, or are refused with a reason."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ SITES = b"site,a,b\na,0.4,60\nb,60,0.4\n"
         (["link=1,2"], "--input defines the sites"),
     ],
 )
-def test_wrong_words_are_named(words, complaint):
+def test_invalid_arguments_are_refused_with_a_reason(words, complaint):
     with pytest.raises(InvalidRequest, match=complaint):
         compare.run(Options(vary=words, input=SITES))
 
 
-def test_quorums_are_compared_on_round_trips_of_ones_own():
+def test_quorums_are_compared_on_user_supplied_round_trips():
     words = ["w=Local,each", "per-s=20", "keys=10"]
     table = compare.run(Options(effort=0.2, repetitions=1, vary=words, input=b"Monday\n" + SITES))
     assert table.notes[-1].startswith("Skipped titles in the round trips: 1.")

@@ -1,4 +1,4 @@
-"""``coordination``: who knows the layout is faster."""
+"""``coordination``: clients that know the layout are faster."""
 
 from __future__ import annotations
 

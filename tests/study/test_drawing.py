@@ -1,4 +1,4 @@
-"""Plots: pictures that need nothing else, the same from run to run, with all that the table has."""
+"""Plots are self-contained and deterministic, and show all the data of their table."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ def test_published_points_are_drawn_where_they_have_an_x(columns, more):
     """A ring for each point, and one in the legend."""
     theirs = Published("A paper", ["kind"], Table(columns, [("a", 3, 4.5)[: len(columns)]]))
     plot = Plot("", "x", "y", by=["kind"], where={})
-    points = [draw(plot, TABLE, one).count("<use") for one in (theirs, None)]
+    points = [draw(plot, TABLE, published).count("<use") for published in (theirs, None)]
     assert points[0] - points[1] == more
 
 
-def test_figures_that_are_missing_leave_a_gap():
+def test_missing_values_leave_a_gap():
     assert "<svg" in draw(Plot("", "x", "y", log="xy"), Table(["x", "y"], [(1, None), (2, 3.0)]), None)
 
 
@@ -80,7 +80,7 @@ def test_files_have_the_widths_of_columns_and_no_fonts_that_publishers_refuse():
     assert b"/Type3" not in pdf
 
 
-def test_settings_that_are_numbers_stand_on_an_axis_with_a_tick_each():
+def test_numeric_settings_are_on_an_axis_with_a_tick_each():
     rows = [(f"bandwidth={x} w={w}", x, w, 900.0 * w / x) for x in (2, 16, 128) for w in (1, 3)]
     table = Table(["setting", "bandwidth", "w", "y"], rows, varied=["bandwidth", "w"])
     found = texts(draw(Plot("", "setting", "y", log="auto"), table, None))

@@ -1,4 +1,4 @@
-"""An experiment does not report "no difference" for a value that cannot act."""
+"""An experiment does not report "no difference" for a value that cannot have an effect."""
 
 from __future__ import annotations
 
@@ -76,9 +76,11 @@ def test_a_policy_that_resolves_siblings_needs_a_workload_that_reads_them():
 def test_a_refused_value_would_not_have_changed_the_latency(name, value, base, remedy):
     """Constant links keep another order of messages from changing their delays."""
     usual = Setting(seconds=0.5, keys=10, clients=4, per_s=100, link=Constant(1), **base)
-    one, other = (run_setting("1", (it, "")).load for it in (usual, replace(usual, **{name: value})))
+    baseline, changed = (
+        run_setting("1", (setting, "")).load for setting in (usual, replace(usual, **{name: value}))
+    )
     for side in ("reads", "writes"):
-        times_ms = [sum(getattr(load, side).times_ms) for load in (one, other)]
+        times_ms = [sum(getattr(load, side).times_ms) for load in (baseline, changed)]
         assert times_ms[0] == pytest.approx(times_ms[1], rel=0.05)
 
 

@@ -1,4 +1,4 @@
-"""Experiments find the differences that a closed form gives, and the settings that no other one beats."""
+"""Experiments find the differences that a closed form predicts, and the Pareto-optimal settings."""
 
 from __future__ import annotations
 

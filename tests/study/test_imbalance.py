@@ -29,10 +29,10 @@ def test_load_spreads_popular_keys(table):
 
 
 def test_a_few_hot_keys_are_not_spread(table):
-    """Popularity by the inverse of the rank: most nodes are off, whatever the load."""
+    """With popularity inversely proportional to rank, most nodes are out of balance at any load."""
     assert min(table.select(skew=1.0).column("out_of_balance")) > 0.6
 
 
 def test_layout_of_a_cluster_is_even(table):
-    """Only chance is left when all keys are alike."""
+    """When all keys are equally popular, only random variation is left."""
     assert table.select(placement="Sadik's layout", skew=0.0, requests=6400).column("out_of_balance") == [0]

@@ -1,4 +1,4 @@
-"""What studies get and give: plain cells, the same chance for the same seed, and processes that may die."""
+"""The interface of studies: plain table cells, seeded randomness, and worker processes that may die."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def end_abruptly(number):
     os._exit(number)
 
 
-def test_a_killed_process_is_told():
-    """In place of waiting for it for ever."""
+def test_killed_worker_process_raises_an_error():
+    """The study must not wait for it forever."""
     with pytest.raises(LimitReached, match="--jobs 1"):
         Options(jobs=2, file=__file__).map(end_abruptly, [1, 2])
 
 
-def test_chance_is_that_of_the_names_alone():
-    """A study that draws once more must not change the figures of another point."""
+def test_random_stream_depends_only_on_its_names():
+    """A study that draws one more number must not change the results of another point."""
     assert random_of(1, "a").random() == random_of(1, "a").random()
     found = {random_of(*names).random() for names in ((1, "a"), (2, "a"), (1, "b"), (1,), ("1", "a"))}
     assert len(found) == 5
@@ -47,10 +47,10 @@ def test_effort_leaves_one_trial_at_least():
     assert [Options(effort=effort).trials(1000) for effort in (1, 0.5, 1e-9)] == [1000, 500, 1]
 
 
-def test_steps_are_told_as_they_are_done():
-    told = []
-    found = Options(on_step=lambda *step: told.append(step)).map(abs, [-1, 2, -3])
-    assert (found, told) == ([1, 2, 3], [(0, 3), (1, 3), (2, 3), (3, 3)])
+def test_progress_is_reported_after_each_step():
+    progress = []
+    found = Options(on_step=lambda *step: progress.append(step)).map(abs, [-1, 2, -3])
+    assert (found, progress) == ([1, 2, 3], [(0, 3), (1, 3), (2, 3), (3, 3)])
 
 
 def test_rows_are_chosen_by_their_cells():
@@ -61,7 +61,7 @@ def test_rows_are_chosen_by_their_cells():
 
 
 def test_an_estimate_adds_its_columns_after_all_others():
-    """Programs that count columns find the old ones in their places."""
+    """Programs that address columns by index find the old ones in the same positions."""
     table = Table(["a", "b", "c"], [("x", Estimate(2.0, 1.0, 3.0, 9), 5), ("y", None, 6)])
     assert table.columns == ("a", "b", "c", "b_low", "b_high", "b_samples")
     assert table.rows == [("x", 2.0, 5, 1.0, 3.0, 9), ("y", None, 6, None, None, None)]

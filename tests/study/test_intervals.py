@@ -1,4 +1,4 @@
-"""Intervals hold the true figure in 95 of 100 trials, also where requests depend on each other."""
+"""Confidence intervals contain the true value in 95 of 100 trials, even for correlated requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def in_bursts(rng):
 
 
 def pairs(rng):
-    """Two sides share most of their chance."""
+    """Paired samples that share most of their randomness."""
     base = rng.exponential(1, (5, 100))
     return list(base + rng.exponential(0.1, base.shape)), list(base)
 
@@ -34,13 +34,17 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_intervals_hold_the_closed_form(name):
+def test_intervals_contain_the_true_value(name):
     truth, trial = CASES[name]
     rng = random_of(1, name)
-    assert 930 <= sum(one.low <= truth <= one.high for one in (trial(rng) for _ in range(1000))) <= 970
+    assert (
+        930
+        <= sum(estimate.low <= truth <= estimate.high for estimate in (trial(rng) for _ in range(1000)))
+        <= 970
+    )
 
 
-def test_quantiles_of_student():
+def test_quantiles_of_students_t_distribution():
     found = [student(freedom) for freedom in (1, 2, 4, 9, 1000)]
     assert found == pytest.approx([12.706, 4.303, 2.776, 2.262, 1.962], abs=0.001)
 
@@ -50,11 +54,11 @@ def test_a_quantile_needs_ten_samples_beyond_it():
     assert quantile_of([range(5000), range(5000)], 0.999).value == pytest.approx(4994, abs=1)
 
 
-def test_an_event_that_never_came_has_an_upper_bound():
+def test_event_that_never_occurred_has_an_upper_bound():
     assert share_of([0, 0], [500, 500]) == pytest.approx((0, 0, 0.0038, 1000), abs=0.0001)
 
 
-def test_nothing_measured_is_no_figure_and_one_run_has_no_interval():
+def test_no_samples_give_no_value_and_one_run_gives_no_interval():
     assert mean_of([[], []]) == share_of([0], [0]) == quantile_of([], 0.5) == Estimate(None)
     assert mean_of([[1, 3]]) == Estimate(2, samples=2)
     assert factor_of(mean_of, [1, 2], [0, 0]).value is None

@@ -39,11 +39,11 @@ def test_nodes_are_summed() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_saved_metrics_are_read_whatever_has_saved_them(encoding: str) -> None:
+def test_saved_metrics_are_read_in_any_encoding(encoding: str) -> None:
     assert read_metrics(NODE.replace("\n", "\r\n").encode(encoding)) == read_metrics(NODE.encode())
 
 
-def test_the_last_hour_counts_if_all_nodes_know_it() -> None:
+def test_metrics_of_the_last_hour_are_used_if_all_nodes_have_them() -> None:
     recent = NODE + (
         "sadik_last_hour_reads 20.0\nsadik_last_hour_stale_reads 1.0\n"
         'sadik_last_hour_replica_answers{operation="read",seconds="0.02"} 3.0\n'
@@ -56,7 +56,7 @@ def test_the_last_hour_counts_if_all_nodes_know_it() -> None:
 
 
 def test_study_of_a_cluster() -> None:
-    """Every R and W, and what was observed."""
+    """The table has every R and W, and its notes give the observed staleness."""
     table = find_study("staleness").run(Options(input=NODE.encode()))
     assert table.column("model") == ["this cluster"] * 9
     assert table.select(r=1, w=2).column("write_p999_ms") == [None], "five writes have no p99.9"
@@ -75,6 +75,6 @@ def test_study_of_a_cluster() -> None:
         (b"sadik_replica_seconds_bucket 1\n", "not contain node metrics"),
     ],
 )
-def test_what_is_no_metrics_is_said(text: bytes, complaint: str) -> None:
+def test_invalid_metrics_are_refused_with_a_reason(text: bytes, complaint: str) -> None:
     with pytest.raises(InvalidRequest, match=complaint):
         read_metrics(text)

@@ -1,4 +1,4 @@
-"""Studies of one's own: the example of the manual, and files that are none."""
+"""User-written studies: the example of the manual, and how workers import a study's modules."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ EXAMPLE = DOCS / "studies/slow-disks.py"
 
 
 def test_the_manual_shows_its_example():
-    """Letter by letter, so that nobody copies what does not run."""
+    """Verbatim, so that readers copy code that runs."""
     assert f"```py\n{EXAMPLE.read_text()}```" in (DOCS / "study" / "studies.md").read_text()
 
 
-def test_processes_find_the_functions_of_a_file():
-    """They load the file, too; rows come in the order of their items."""
+def test_worker_processes_find_the_functions_of_a_study_file():
+    """The workers load the file, too. Rows are in the order of their inputs."""
     study = find_study(str(EXAMPLE))
     assert study.name == "slow-disks"
     table = study.run(Options(effort=0.02, repetitions=1, jobs=2, file=study.file))
     assert table.column("w") == [1, 1, 1, 2, 2, 2, 3, 3, 3]
 
 
-QUESTION = """
+STUDY = """
 import sys
 import neighbour
 from sadik.study import Table
@@ -52,11 +52,11 @@ def full(time_s): return 1
 
 
 @pytest.fixture
-def question(tmp_path):
+def study_path(tmp_path):
     """The path of a study that imports the module beside it."""
     (folder := tmp_path / "folder").mkdir()
     (folder / "neighbour.py").write_text(NEIGHBOUR)
-    (folder / "question.py").write_text(QUESTION)
+    (folder / "question.py").write_text(STUDY)
     return folder / "question.py"
 
 
@@ -66,15 +66,15 @@ def output_of(*command, cwd):
     return done.stdout.split()
 
 
-def test_a_study_and_its_workers_import_the_module_beside_it(question, tmp_path):
+def test_a_study_and_its_workers_import_the_module_beside_it(study_path, tmp_path):
     """They do so from any directory, and no file there hides a module that Sadik imports later."""
     for name in ("cloudpickle", "random"):
-        question.with_name(f"{name}.py").write_text("raise SystemExit('hidden')")
+        study_path.with_name(f"{name}.py").write_text("raise SystemExit('hidden')")
     program = "import sys; from sadik.cli.main import main; sys.exit(main(sys.argv[1:]))"
     words = "study", "folder/question.py", "--jobs", "2"
     assert output_of(*PYTHON, "-c", program, *words, cwd=tmp_path)[-2:] == ["4", "9"]
 
 
 @pytest.mark.deep
-def test_another_python_imports_the_module_beside_a_script(question, tmp_path):
-    assert output_of(sys.executable, question, cwd=tmp_path) == ["[0.0]"]
+def test_another_python_imports_the_module_beside_a_script(study_path, tmp_path):
+    assert output_of(sys.executable, study_path, cwd=tmp_path) == ["[0.0]"]

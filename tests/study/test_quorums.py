@@ -12,16 +12,19 @@ from sadik.study.quorums import Ways, predict
 
 
 def predicted(ways, trials=100_000, **more):
-    return {(one.r, one.w): one for one in predict(ways, 3, trials, random_of(1), **more)}
+    return {
+        (prediction.r, prediction.w): prediction
+        for prediction in predict(ways, 3, trials, random_of(1), **more)
+    }
 
 
-def test_constant_ways():
-    """A write takes its way and back. Readers see it at once: it is everywhere when it ends."""
+def test_constant_latencies():
+    """A write takes one round trip. Readers see it at once, because all replicas have it when it ends."""
     found = predicted(Ways(Constant(5), Constant(2), Constant(1), Constant(3)), trials=100)
-    for one in found.values():
-        assert one.read_p999_ms == pytest.approx(4)
-        assert one.write_p999_ms == pytest.approx(7)
-        assert (one.t_visibility_999_ms, one.fresh) == (0, [1])
+    for prediction in found.values():
+        assert prediction.read_p999_ms == pytest.approx(4)
+        assert prediction.write_p999_ms == pytest.approx(7)
+        assert (prediction.t_visibility_999_ms, prediction.fresh) == (0, [1])
 
 
 def test_latency_of_the_first_of_three():
@@ -34,8 +37,10 @@ def test_latency_of_the_first_of_three():
 
 
 def test_staleness_of_one_replica_out_of_three():
-    """Writes with exponential ways, all else at once, one answer by chance: after W = 1 each of the other two
-    replicas lacks the write for an exponential time, and the read meets one of them in two cases of three.
+    """Write messages have exponential delays, all others none, and a random replica answers the read.
+
+    After a write with W = 1, each of the other two replicas lacks it for an exponential time, and the read
+    hits one of them in two cases of three.
     """
     nothing = Exponential(1e-6)
     found = predicted(Ways(Exponential(10), Constant(0), nothing, nothing), times_ms=(0, 10))
@@ -43,15 +48,17 @@ def test_staleness_of_one_replica_out_of_three():
     assert found[1, 1].t_visibility_999_ms == pytest.approx(10 * math.log(2000 / 3), rel=0.05)
 
 
-def test_quorums_that_meet_are_never_stale():
+def test_overlapping_quorums_are_never_stale():
     """R + W > N: one of the replicas that answer has acknowledged the write."""
     slow = Exponential(100)
-    for (r, w), one in predicted(Ways(slow, slow, Exponential(1), slow, far_ms=30), trials=20_000).items():
-        assert (one.fresh == [1]) == (r + w > 3)
+    for (r, w), prediction in predicted(
+        Ways(slow, slow, Exponential(1), slow, far_ms=30), trials=20_000
+    ).items():
+        assert (prediction.fresh == [1]) == (r + w > 3)
 
 
-def test_far_replicas_cost_both_ways():
-    """One replica is near: only a quorum of one avoids the distance."""
+def test_remote_replicas_add_their_distance_in_both_directions():
+    """One replica is local, so only a quorum of one avoids the distance."""
     way = Constant(1)
     found = predicted(Ways(way, way, way, way, far_ms=75), trials=1000)
     assert found[1, 2].read_p999_ms == pytest.approx(2)

@@ -1,4 +1,4 @@
-"""``repair``: each way brings a node up to date, and hints do at once."""
+"""``repair``: each repair mechanism brings a node up to date, and hints do so at once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sadik.study import Options, repair
 
 
 @pytest.mark.torture
-def test_hints_bring_a_node_up_to_date_at_once_and_other_ways_take_longer(
+def test_hints_bring_a_node_up_to_date_at_once_and_other_mechanisms_take_longer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(repair, "READS_PER_S", 50)
@@ -21,7 +21,7 @@ def test_hints_bring_a_node_up_to_date_at_once_and_other_ways_take_longer(
     assert 0.9 < sent["hints"] < 1.5
 
 
-def test_the_exchange_comes_at_another_time_of_its_minute_in_each_repetition(
+def test_anti_entropy_has_a_different_phase_in_each_repetition(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(repair, "WAYS", {"exchange": repair.WAYS["exchange"]})

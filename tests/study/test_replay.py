@@ -1,4 +1,4 @@
-"""``sadik study replay``: figures that follow from a trace and its round trips."""
+"""``sadik study replay``: the results that follow from a trace and its round-trip times."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def run(tmp_path: Path):
     return running
 
 
-def test_figures_follow_from_the_round_trips(run) -> None:
+def test_results_follow_from_the_round_trips(run) -> None:
     """A write at a takes 40 ms to c. There one read comes 25 ms after the write, and one after 100 ms."""
     steps = ((0, "set", "a"), (0.025, "get", "c"), (0.1, "get", "c"))
     lines = [f"{0.2 * i + at},k{i},1000,{site},{word},{site}" for i in range(30) for at, word, site in steps]
@@ -83,8 +83,8 @@ def test_the_command_takes_a_trace_and_round_trips(tmp_path: Path, monkeypatch, 
     Path("sites.csv").write_bytes(SITES)
     words = ["--rtt", "sites.csv", "--vary", "r=1,local", "--repetitions", "1", "--jobs", "1", "--json"]
     assert main(["study", "replay", "trace.csv", *words]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["columns"][:3], len(told["rows"])) == (["setting", "r", "p999_ms"], 2)
+    output = json.loads(capsys.readouterr().out)
+    assert (output["columns"][:3], len(output["rows"])) == (["setting", "r", "p999_ms"], 2)
     for wrong, text in (
         (["replay"], "specify a trace"),
         (["replay", "none.csv"], "cannot read none.csv"),

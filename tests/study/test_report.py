@@ -1,4 +1,4 @@
-"""Reports: cells for people, all digits for programs, and the paper's figures beside ours."""
+"""Reports: rounded cells for readers, all digits in CSV, and the comparison with a paper's results."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def study(*rows, columns=("x", "y")):
     return Study("own", "Is it <so>?", ["A & B."], lambda options: Table([], []), published=published)
 
 
-def test_published_figures_find_the_row_of_ours():
-    """Those that we have no row for are left out; a figure that is missing has no difference."""
+def test_published_results_are_matched_with_measured_rows():
+    """Published rows without a measured one are omitted, and a missing value has no difference."""
     ours = Table(["x", "y"], [(1, 10.0), (2, None)])
     found = beside_published(study((2, 4.0), (1, 8.0), (3, 1.0)), ours)
     assert found.columns == ["x", "y", "published", "off by", "factor"]
@@ -32,8 +32,8 @@ def test_published_figures_find_the_row_of_ours():
     assert beside_published(study(), ours) is None
 
 
-def test_page_shows_what_a_study_says_as_text():
-    """A study may be anybody's."""
+def test_page_escapes_the_text_of_a_study():
+    """A study may come from an untrusted author."""
     table = Table(["<script>"], [("<b>",)], ["1 < 2"])
     page = html_of([Result(study(), table, 1.5)], Options(), "1.0")
     for text in ("Is it &lt;so&gt;?", "A &amp; B.", "&lt;script&gt;", "&lt;b&gt;", "1 &lt; 2"):
@@ -41,7 +41,7 @@ def test_page_shows_what_a_study_says_as_text():
     assert "<script" not in page
 
 
-def test_sample_sizes_are_told():
+def test_sample_sizes_are_reported():
     table = Table(["x", "y"], [(1, Estimate(2.0, 1.0, 3.0, 1500)), (2, Estimate(None, samples=7))])
     assert sample_sizes(table).endswith("Samples: 7 to 1,500 for y.")
     assert "2.0 [1.0, 3.0]<br><small class=dim>n = 1,500" in table._repr_html_()

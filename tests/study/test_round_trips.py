@@ -52,13 +52,13 @@ def with_decimal_commas(delimiter: str) -> str:
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_one_table_in_many_forms(text: str, encoding: str) -> None:
-    """Another language of the spreadsheet, an empty diagonal, one half, and rows in another order."""
+    """Other spreadsheet locales, an empty diagonal, a triangular matrix, and rows in another order."""
     assert WITHIN_MS == 0.4
     assert read_round_trips(text.encode(encoding)) == MEANT
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "complaint"),
     [
         (b"", "2 to 12 sites"),
         (b"site,a\na,0\n", "2 to 12 sites"),
@@ -89,13 +89,13 @@ def test_one_table_in_many_forms(text: str, encoding: str) -> None:
         (b"\xff\xfe\x00", "UTF-8"),
     ],
 )
-def test_what_is_no_table_of_round_trips_is_told_in_a_line(data: bytes, said: str) -> None:
-    with pytest.raises(InvalidRequest, match=said) as caught:
+def test_invalid_table_is_refused_with_a_one_line_message(data: bytes, complaint: str) -> None:
+    with pytest.raises(InvalidRequest, match=complaint) as caught:
         read_round_trips(data)
     assert "\n" not in str(caught.value)
 
 
-def test_each_way_of_a_list_has_its_own_time() -> None:
+def test_each_direction_in_a_list_has_its_own_time() -> None:
     assert read_round_trips(b"a,b,5\nb,a,7\n") == (["a", "b"], [[0.4, 5], [7, 0.4]])
 
 
@@ -136,7 +136,7 @@ def test_a_unit_outside_the_table_applies(table, form, time_ms):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "complaint"),
     [
         ("Distances in km\n" + PLAIN, "'Distances in km' is not a time"),
         ("One-way latency\n" + PLAIN, "is a one-way latency"),
@@ -144,8 +144,8 @@ def test_a_unit_outside_the_table_applies(table, form, time_ms):
         ("In microseconds\n" + LIST, "conflicting units"),
     ],
 )
-def test_other_quantities_and_conflicting_units_are_refused(text, said):
-    with pytest.raises(InvalidRequest, match=said):
+def test_other_quantities_and_conflicting_units_are_refused(text, complaint):
+    with pytest.raises(InvalidRequest, match=complaint):
         read_round_trips(text.encode())
 
 

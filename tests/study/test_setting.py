@@ -1,4 +1,4 @@
-"""A setting refuses values by name, gives each side the same requests, and runs in another Python."""
+"""A setting refuses invalid values, gives compared runs the same requests, and can run in another Python."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
         ({"joins": 248}, "nodes plus joins must be at most 250"),
     ],
 )
-def test_a_wrong_value_is_named(given, complaint):
+def test_invalid_value_is_refused_with_its_name(given, complaint):
     with pytest.raises(InvalidRequest, match=complaint):
         Setting(**given)
 
 
 def test_other_links_and_quorums_get_the_same_requests():
-    runs = [run_setting("1", (one, "")) for one in (SHORT, replace(SHORT, link=20, r=3, w=1))]
-    one, other = (sorted(sample.due_s for sample in run.load.reads.samples) for run in runs)
-    assert len(one) > 10
-    assert one == pytest.approx(other, abs=1e-6)
+    runs = [run_setting("1", (setting, "")) for setting in (SHORT, replace(SHORT, link=20, r=3, w=1))]
+    baseline, changed = (sorted(sample.due_s for sample in run.load.reads.samples) for run in runs)
+    assert len(baseline) > 10
+    assert baseline == pytest.approx(changed, abs=1e-6)
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_the_cluster_has_the_layout_of_its_setting(given, partitions, placement)
 def test_nodes_join_and_leave_while_the_same_nodes_get_the_same_requests():
     layouts = []
 
-    async def look(bed: Testbed) -> None:
+    async def record_layouts(bed: Testbed) -> None:
         for _ in range(2):
             await bed.sleep(0.1)
             layouts.append(list(bed.nodes[0].node.members.state.layout.names))
@@ -74,15 +74,17 @@ def test_nodes_join_and_leave_while_the_same_nodes_get_the_same_requests():
 
     usual = replace(SHORT, seconds=2, keys=300, value_bytes=5000, per_s=10, partitions=8)
     still, moved = (
-        run_setting("1", (one, "")) for one in (usual, replace(usual, joins=2, leaves=1, faults=look))
+        run_setting("1", (setting, ""))
+        for setting in (usual, replace(usual, joins=2, leaves=1, faults=record_layouts))
     )
     assert layouts == [["n1", "n2", "n3"], ["n1", "n2", "n4", "n5"]]
     assert moved.sent_bytes - still.sent_bytes > 300 * 5000, "the copies of n3 have moved"
     assert moved.load.reads.failed == moved.load.writes.failed == moved.load.reads.stale == 0
-    one, other = (
-        sorted((round(it.due_s, 6), it.node) for it in run.load.reads.samples) for run in (still, moved)
+    without_changes, with_changes = (
+        sorted((round(sample.due_s, 6), sample.node) for sample in run.load.reads.samples)
+        for run in (still, moved)
     )
-    assert one == other
+    assert without_changes == with_changes
 
 
 def test_a_plan_that_the_cluster_refuses_ends_the_run():
@@ -96,7 +98,7 @@ def test_a_plan_that_the_cluster_refuses_ends_the_run():
         run_setting("1", (replace(SHORT, joins=1, faults=kill), ""))
 
 
-def test_a_commit_that_lacks_a_field_does_not_drop_it(tmp_path):
+def test_older_version_that_lacks_a_field_is_refused(tmp_path):
     python = tmp_path / "python"
     older = "import sys, sadik.study.setting as it; del it.Setting.__dataclass_fields__['loss']"
     python.write_text(
@@ -107,7 +109,7 @@ def test_a_commit_that_lacks_a_field_does_not_drop_it(tmp_path):
         run_setting("1", (replace(SHORT, python=str(python), loss=0.01), ""))
 
 
-def test_a_commit_does_not_differ_from_itself():
+def test_same_version_in_another_process_gives_the_same_run():
     assert run_setting("1", (replace(SHORT, python=sys.executable), "")) == run_setting("1", (SHORT, ""))
 
 

@@ -6,13 +6,13 @@ import pytest
 
 from sadik.study import Options, sites
 
-NEAR_AND_FAR = b"\xef\xbb\xbfsite,a,b,c\r\na,0.4,40,80\r\nb,40,0.4,80\r\nc,80,80,0.4\r\n"
+THREE_SITES = b"\xef\xbb\xbfsite,a,b,c\r\na,0.4,40,80\r\nb,40,0.4,80\r\nc,80,80,0.4\r\n"
 
 
 @pytest.mark.torture
 def test_a_quorum_of_two_waits_for_the_next_site_and_one_of_three_for_the_farthest() -> None:
-    """With a table of one's own, as a spreadsheet saves it."""
-    table = sites.run(Options(effort=0.09, repetitions=1, input=NEAR_AND_FAR))
+    """With a user-supplied table, as a spreadsheet saves it."""
+    table = sites.run(Options(effort=0.09, repetitions=1, input=THREE_SITES))
     assert table.column("sites") == [3] * len(sites.QUORUMS)
     assert table.parts["by_site"].select(quorum="r=1 w=1").column("site") == ["a", "b", "c"]
     reads = dict(zip(table.column("quorum"), table.column("read_p50_ms"), strict=True))

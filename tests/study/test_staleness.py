@@ -1,4 +1,4 @@
-"""``staleness``: the model against the figures of its paper."""
+"""``staleness``: the model against the results of its paper."""
 
 from __future__ import annotations
 
@@ -48,20 +48,20 @@ VISIBLE_MS = {
 }
 
 
-def off_by(table):
+def relative_error(table):
     """The greatest relative difference from the exact quantiles."""
     found = {key: table.select(**dict(zip(("model", "r", "w"), key, strict=True))) for key in VISIBLE_MS}
-    times = {key: one.column("t_visibility_999_ms")[0] for key, one in found.items()}
+    times = {key: rows.column("t_visibility_999_ms")[0] for key, rows in found.items()}
     return max(abs(times[key] - exact) / max(exact, 0.01) for key, exact in VISIBLE_MS.items())
 
 
 def test_visibility_is_that_of_the_model(table):
-    """The printed figures are low; these are the quantile itself."""
-    assert off_by(table) < 0.15
+    """The paper's values are too low, so this compares with the true quantiles."""
+    assert relative_error(table) < 0.15
 
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_visibility_is_exact_with_all_trials():
+def test_visibility_is_accurate_with_all_trials():
     """Within 5 %."""
-    assert off_by(find_study("staleness").run(Options(jobs=2))) < 0.05
+    assert relative_error(find_study("staleness").run(Options(jobs=2))) < 0.05

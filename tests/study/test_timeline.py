@@ -56,15 +56,17 @@ def test_the_page_has_each_message_and_version_of_the_run_file(run):
     assert len(between) == 9
     assert shown["messages"] == [
         [
-            round(one.sent_ms - zero_ms, 3),
-            None if one.arrived_ms < 0 else round(one.arrived_ms - zero_ms, 3),
-            one.sender,
-            one.receiver,
-            one.text,
+            round(message.sent_ms - zero_ms, 3),
+            None if message.arrived_ms < 0 else round(message.arrived_ms - zero_ms, 3),
+            message.sender,
+            message.receiver,
+            message.text,
         ]
-        for one in between
+        for message in between
     ]
-    assert [row[1::2] for row in shown["holdings"]] == [[one.node, one.text] for one in run.holdings]
+    assert [row[1::2] for row in shown["holdings"]] == [
+        [holding.node, holding.text] for holding in run.holdings
+    ]
 
 
 def test_a_stale_read_has_its_reason(run):
@@ -90,14 +92,14 @@ def test_a_stale_read_has_its_reason(run):
 @pytest.fixture(scope="module")
 def staged():
     """A read with R=1 at a node that has missed a delete."""
-    story = """# A deleted cart comes back. It does so in Oslo.
+    text = """# A deleted cart comes back. It does so in Oslo.
 cluster A B C sites=Oslo,Rome
 alice@A> SET cart milk
 split A | B C
 alice@B> DEL cart
 bob@A> SADIK.GET cart R 1
 """
-    play(parse(story), history := History())
+    play(parse(text), history := History())
     return history
 
 
@@ -175,7 +177,7 @@ def test_ten_thousand_messages_fit_into_five_megabytes_and_no_text_ends_the_scri
     assert "http" not in page
 
 
-def test_a_key_that_nobody_asked_for_is_named(run):
+def test_key_without_requests_is_refused_by_name(run):
     with pytest.raises(InvalidRequest, match="no request for the key 'card'"):
         data_of(run, [b"card"])
 

@@ -55,14 +55,14 @@ def test_replicas_may_differ_in_expired_values(ttl_ms: int, same: bool) -> None:
     assert [found(history, name) == [] for name in ("C1", "D6")] == [same, same]
 
 
-@pytest.mark.parametrize(("mortal_first", "same"), [(True, True), (False, False)])
+@pytest.mark.parametrize(("expiring_first", "same"), [(True, True), (False, False)])
 def test_replicas_may_not_differ_in_an_expired_value_that_hides_another(
-    mortal_first: bool, same: bool
+    expiring_first: bool, same: bool
 ) -> None:
     """GET would return nothing from a replica with the expired value, and the older value from one
     without."""
     store = ModelStore()
-    for ttl_ms in (100, -1) if mortal_first else (-1, 100):
+    for ttl_ms in (100, -1) if expiring_first else (-1, 100):
         store.write(ttl_ms=ttl_ms)
     history = store.finish()
     spoil_sets(history, "n3", without_expiring_values)

@@ -86,7 +86,7 @@ def test_simultaneously_opened_links_may_both_drop_and_reconnect() -> None:
     history.add(Fault("split", LATER_MS - 4500, LATER_MS - 2500, ("n1",), ("n2",)))
     assert found(history, "M2") == []
     again.end_ms = LATER_MS + 500
-    assert found(history, "M2"), "it would have begun anew at once"
+    assert found(history, "M2"), "it would have reconnected at once"
     again.start_ms, again.end_ms = LATER_MS + 100, LATER_MS + 116
     assert found(history, "M2"), "it had been up for a while"
 

@@ -30,7 +30,7 @@ def test_touches_are_counted_per_turn_and_reported_once() -> None:
     assert counted.most == 0, "it does not serve yet"
     counted._is_counting = True
     walk(3)
-    assert counted.most == 0, "somebody else looks at it"
+    assert counted.most == 0, "code outside the process is not counted"
     process.context.run(lambda: sum(table.keys()))
     assert (counted.most, reports) == (TOUCHED_MAX, [])
     loop.turns += 1

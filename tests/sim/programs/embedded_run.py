@@ -1,8 +1,8 @@
 """A seeded run of embedded nodes, whose program changes the membership while nodes fail or are lost.
 
-Each round makes one change while a client writes. It may have transient faults, and may lose nodes for good
-before or during the change. The program then follows ``docs/study/embedding.md``: it removes the lost nodes,
-and repeats the change. The run checks that
+Each round makes one change while a client writes. It may have transient faults, and may lose nodes
+permanently before or during the change. The program then follows ``docs/study/embedding.md``: it removes the
+lost nodes, and repeats the change. The run checks that
 
 - a change that a lost node prevents is refused with that node's name, and starts no rebalancing;
 - removing the lost nodes succeeds, at least by force, and so does the repeated change;

@@ -158,7 +158,7 @@ def test_full_disk_writes_what_fits_then_refuses_and_recovers() -> None:
     assert files.free_bytes("/data") == 6
     assert file.write_at(b"abcdefgh", 0) == 6
     assert code_of(lambda: file.write_at(b"gh", 6)) == errno.ENOSPC
-    assert file.write_at(b"XYZ", 2) == 3, "overwriting needs no room"
+    assert file.write_at(b"XYZ", 2) == 3, "overwriting needs no free space"
     assert file.write_at(b"EFGH", 4) == 2
     assert code_of(lambda: file.write_at(b"x", 50)) == errno.ENOSPC
     files.remove("/data/other")

@@ -1,4 +1,4 @@
-"""Histories for tests: written as text, or drawn."""
+"""Histories for tests, parsed from text or generated at random."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from sadik.study.histories.accesses import Access
 
 
 def told(text: str) -> list[Access]:
-    """``a w x 1; b r x 1``: client, kind, key and value, one after the other. ``@2-9`` gives other times."""
+    """Parse sequential steps such as ``a w x 1; b r x 1``: client, kind, key and value. ``@2-9`` sets the
+    times."""
     accesses = []
     for number, step in enumerate(text.split(";")):
         words, _, times = step.partition("@")
         client, kind, key, *values = words.split()
         start, end = map(float, times.split("-")) if times else (10 * number, 10 * number + 1)
         seen = tuple(value.encode() for value in values)
-        facts = ("read", start, end, None, seen) if kind == "r" else ("write", start, end, seen[0])
-        accesses.append(Access(number, client, key.encode(), *facts))
+        fields = ("read", start, end, None, seen) if kind == "r" else ("write", start, end, seen[0])
+        accesses.append(Access(number, client, key.encode(), *fields))
     return accesses
 
 

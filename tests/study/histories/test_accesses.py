@@ -52,7 +52,7 @@ def test_a_run_file_may_lack_its_last_line_end_or_half_of_its_last_line():
         read_run(text.replace("Operation", "Other", 1))
 
 
-def test_all_that_is_left_out_of_a_run_is_a_gap_or_a_note():
+def test_everything_omitted_from_a_run_is_reported_as_a_gap_or_a_note():
     look = TypedRequest(0, "n1", 0, b"t1", "look", end_ms=1, outcome="done")
     twice = operation(8, "blind", key=b"twice", value=b"d", attempts=2)
     found = of_run(
@@ -70,7 +70,7 @@ def test_all_that_is_left_out_of_a_run_is_a_gap_or_a_note():
 
 
 @pytest.mark.parametrize(("kinds", "word"), [(("blind", "read"), "broken"), (("read", "blind"), "kept")])
-def test_requests_of_one_instant_count_in_their_order(kinds, word):
+def test_requests_of_the_same_instant_are_ordered_by_their_numbers(kinds, word):
     operations = [
         Operation(
             number, number, number, 0, b"k", kind, "n1", 5, 5, "done", value=b"v" if kind == "blind" else None

@@ -41,7 +41,11 @@ def edn(*events: str) -> str:
 
 
 def words_of(text: str) -> dict[str, str]:
-    return {one.model: one.word for one in judge(read_history(text.encode())) if " ms " not in one.model}
+    return {
+        verdict.model: verdict.word
+        for verdict in judge(read_history(text.encode()))
+        if " ms " not in verdict.model
+    }
 
 
 @pytest.mark.parametrize(
@@ -71,7 +75,7 @@ def test_a_coarse_clock_changes_no_verdict_because_the_order_of_the_lines_counts
             if access.end < inf:
                 events.append((access.end, rng.random(), f"{access.number} ok {access.kind} {value}"))
         lines = [line for *_, line in sorted(events)]
-        timed = [f"{line} :time {first_ns + place // lines_a_tick}" for place, line in enumerate(lines)]
+        timed = [f"{line} :time {first_ns + index // lines_a_tick}" for index, line in enumerate(lines)]
         assert read_history(edn(*timed).encode()).is_timed
         expected = words_of(edn(*lines))
         assert words_of(edn(*timed)) == expected, timed
@@ -87,7 +91,7 @@ def test_different_times_count_before_the_order_of_the_lines():
     )
 
 
-def test_a_process_may_have_a_name_and_all_that_is_left_out_has_a_note():
+def test_process_may_have_a_name_and_ignored_lines_get_a_note():
     named = edn(":a invoke write 1", ":a ok write 1", "2 invoke read nil", "2 ok read 1")
     assert set(words_of(named).values()) == {"kept"}
     assert read_history(EDN.encode()).notes == ["Nemesis lines were ignored: 1."]

@@ -1,4 +1,4 @@
-"""Both checks agree with a trial of all orders."""
+"""Both linearizability checks agree with a brute-force search of all orders."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from tests.study.histories.examples import drawn, told
 
 
 def by_all_orders(left, value=None):
-    if all(one.end == inf for one in left):
+    if all(access.end == inf for access in left):
         return True
-    for one in left:
-        rest = [other for other in left if other is not one]
-        if any(other.end <= one.start for other in rest):
+    for access in left:
+        rest = [other for other in left if other is not access]
+        if any(other.end <= access.start for other in rest):
             continue
-        if one.kind in ("read", "cas") and one.seen != (() if value is None else (value,)):
+        if access.kind in ("read", "cas") and access.seen != (() if value is None else (value,)):
             continue
-        after = {"read": value, "append": (value or b"") + (one.value or b"")}.get(one.kind, one.value)
+        after = {"read": value, "append": (value or b"") + (access.value or b"")}.get(
+            access.kind, access.value
+        )
         if by_all_orders(rest, after):
             return True
     return False
@@ -66,5 +68,5 @@ def test_a_search_gives_up_at_its_limit():
     assert is_linearizable(accesses) is False
 
 
-def test_siblings_are_no_register():
+def test_read_of_siblings_is_not_linearizable():
     assert is_linearizable(told("a w x 1 @0-5; b w x 2 @0-5; a r x 1 2")) is False

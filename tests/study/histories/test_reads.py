@@ -18,7 +18,7 @@ def joined(*relations):
 
 def by_definition(accesses):
     before = {(access, other) for access in accesses for other in accesses if access.end <= other.start}
-    session = {(one, other) for one, other in before if one.client == other.client}
+    session = {(earlier, later) for earlier, later in before if earlier.client == later.client}
     writes = [access for access in accesses if access.kind == "write"]
     sees = {
         (write, read)
@@ -45,7 +45,9 @@ def by_definition(accesses):
             and all((shown, write) in older for shown, reader in sees if reader is read)
         }
 
-    found = {name: missing(one, before | known) for name, one in zip(GUARANTEES, promises, strict=True)}
+    found = {
+        name: missing(promise, before | known) for name, promise in zip(GUARANTEES, promises, strict=True)
+    }
     return found, missing(before, before)
 
 
@@ -63,6 +65,6 @@ def test_histories_of_up_to_seven_operations_agree_with_the_definitions():
     assert set(broken) == set(GUARANTEES)
 
 
-def test_a_lag_has_its_writes_and_its_age():
+def test_lag_reports_the_missed_writes_and_their_age():
     (lag,) = lags(told("a w x 1; a w x 2; a w x 3; a w x 4 @25-50; b r x 1"))
-    assert ([one.value for one in lag.missed], lag.age) == ([b"2", b"3"], 29)
+    assert ([write.value for write in lag.missed], lag.age) == ([b"2", b"3"], 29)

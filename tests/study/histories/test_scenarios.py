@@ -21,18 +21,23 @@ def run_of(requests: str, **setup: object) -> History:
     operations = []
     for number, (client, kind, key, *values) in enumerate(map(str.split, requests.split(";"))):
         times = 1000 * number, 1000 * number + 1
-        one = Operation(number, int(client), int(client), 0, key.encode(), kind, "n1", *times, "done")
+        operation = Operation(number, int(client), int(client), 0, key.encode(), kind, "n1", *times, "done")
         if kind == "read":
-            one.values, one.newest_only = tuple(Seen(value.encode()) for value in values), len(values) < 2
+            operation.values, operation.newest_only = (
+                tuple(Seen(value.encode()) for value in values),
+                len(values) < 2,
+            )
         elif values:
-            one.value = values[0].encode()
-        operations.append(one)
+            operation.value = values[0].encode()
+        operations.append(operation)
     return History(Setup(**setup), operations=operations)
 
 
 def commands(run: History, model: str) -> str | None:
-    """The commands of the model's scenario, whose output must be the one that it has."""
-    text = scenario_of(run, next(one for one in judge(of_run(run)) if one.model == model and one.broken))
+    """Return the commands of the model's scenario, after checking that it gives its expected output."""
+    text = scenario_of(
+        run, next(verdict for verdict in judge(of_run(run)) if verdict.model == model and verdict.broken)
+    )
     if text is None:
         return None
     scenario = parse(text)
@@ -92,12 +97,12 @@ def test_the_simplest_fault_is_found(requests: str, setup: dict, model: str, exp
 
 
 @pytest.mark.parametrize("setup", [{}, {"r": 0}], ids=["strict quorums", "quorums by site"])
-def test_no_scenario_is_better_than_a_wrong_one(setup: dict) -> None:
+def test_no_scenario_is_made_if_no_simple_fault_explains_the_anomaly(setup: dict) -> None:
     assert commands(run_of("0 blind x a; 1 read x", **setup), "regular register") is None
 
 
 def test_each_counter_example_of_a_seed_has_a_scenario() -> None:
     run = run_plan(draw_plan(0, "sloppy")).history
-    broken = [one.model for one in judge(of_run(run)) if one.broken]
+    broken = [verdict.model for verdict in judge(of_run(run)) if verdict.broken]
     assert broken
     assert [model for model in broken if commands(run, model) is None] == []

@@ -1,4 +1,4 @@
-"""The exact requests of a run file are judged, and one wrong reply among them is found."""
+"""The strongly consistent requests of a run file are checked, and a single wrong reply is detected."""
 
 from __future__ import annotations
 
@@ -38,19 +38,17 @@ def test_the_shipped_code_keeps_all_models(run):
     verdicts = verdicts_of(run)
     assert {verdict.word for verdict in verdicts} == {"kept"}
     assert verdicts[0].judged > 10
-    checked = [one for one in run.exact if one.outcome == "done"]
-    checked += [one for one in run.exact if one.outcome == "unknown" and not strong_requests.is_read(one)]
-    assert verdicts[-1].judged == len({key for one in checked for key in strong_requests.keys_of(one)})
+    checked = [op for op in run.exact if op.outcome == "done"]
+    checked += [op for op in run.exact if op.outcome == "unknown" and not strong_requests.is_read(op)]
+    assert verdicts[-1].judged == len({key for op in checked for key in strong_requests.keys_of(op)})
 
 
 def test_a_wrong_reply_breaks_linearizability_and_its_counter_example_does_so_again(run):
-    read = next(
-        one for one in run.exact if one.outcome == "done" and not model.writes(one.commands[0].split())
-    )
-    wrong = replace(run, exact=[replace(one, replies=["wrong"]) if one is read else one for one in run.exact])
+    read = next(op for op in run.exact if op.outcome == "done" and not model.writes(op.commands[0].split()))
+    wrong = replace(run, exact=[replace(op, replies=["wrong"]) if op is read else op for op in run.exact])
     *others, last = verdicts_of(wrong)
     assert last.word == "broken"
-    assert {one.word for one in others} == {"partly judged"}
+    assert {verdict.word for verdict in others} == {"partly judged"}
     assert any(line.endswith(": wrong") for line in strong_requests.format_timeline(last.requests))
     assert len(last.requests) <= read.number + 1
     assert verdicts_of(strong_requests.excerpt(wrong, last.requests))[-1].word == "broken"
@@ -65,11 +63,11 @@ def test_a_request_precedes_those_that_begin_at_its_end(write_ms, read_ms, word)
     assert verdicts_of(History(exact=requests))[-1].word == word
 
 
-def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
+def test_search_that_gives_up_confirms_no_model(monkeypatch):
     search = strong_requests.search
     monkeypatch.setattr(strong_requests, "search", lambda requests, skew_ms: search(requests, skew_ms, 1))
     requests = [request(0, 0, 1, "SET {0}a v", "OK"), request(1, 2, 3, "GET {0}a", "v")]
-    assert {one.word for one in verdicts_of(History(exact=requests))} == {"not judged"}
+    assert {verdict.word for verdict in verdicts_of(History(exact=requests))} == {"not judged"}
 
 
 def test_the_model_knows_each_command_that_seeds_draw():

@@ -38,14 +38,14 @@ BEHIND = "at most 1 version behind"
     ],
 )
 def test_an_anomaly_breaks_its_model_and_no_weaker_one(text, broken):
-    assert {one.model for one in judge(Accesses(told(text))) if one.broken} == broken
+    assert {verdict.model for verdict in judge(Accesses(told(text))) if verdict.broken} == broken
 
 
 def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_sessions():
     written, *others, _, _, regular, last = judge(
         Accesses(told("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3"))
     )
-    assert {(one.word, one.unjudged) for one in others} == {("not judged", 3)}
+    assert {(verdict.word, verdict.unjudged) for verdict in others} == {("not judged", 3)}
     assert (written.word, regular.word, regular.example[-1].number) == ("kept", "broken", 4)
     assert format_timeline(last.example) == [
         "     0.0 to 1.0      a> SET x 1: OK",
@@ -56,7 +56,7 @@ def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_se
 
 
 def words_of(text):
-    return {one.model: one.word for one in judge(Accesses(told(text)))}
+    return {verdict.model: verdict.word for verdict in judge(Accesses(told(text)))}
 
 
 def test_a_linearizable_key_keeps_all_models_though_its_values_repeat():
@@ -71,18 +71,20 @@ def test_a_chain_through_repeated_values_is_not_judged():
 
 
 @pytest.mark.parametrize("values", [3, 18])
-def test_an_unwritten_value_after_many_unknown_writes_is_broken_and_keeps_nothing(values):
+def test_unwritten_value_after_many_unknown_writes_is_broken_and_confirms_no_model(values):
     unknown = [f"c{number} w y {number % values} @0-inf" for number in range(18)]
     words = words_of("; ".join(["a w x 1", "a r x 1", *unknown, "a r y 99"]))
     assert (words.pop("written values"), words.pop("linearizable")) == ("broken", "broken")
     assert set(words.values()) == {"partly judged"}
 
 
-def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
+def test_search_that_gives_up_confirms_no_model(monkeypatch):
     monkeypatch.setattr(verdicts, "is_linearizable", partial(is_linearizable, steps_max=100))
     writes = [f"c{number} w y {number % 9} @0-5" for number in range(10)]
     _, *others = judge(Accesses(told("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
-    assert {one.word for one in others if one.model in (*GUARANTEES, "linearizable")} == {"partly judged"}
+    assert {verdict.word for verdict in others if verdict.model in (*GUARANTEES, "linearizable")} == {
+        "partly judged"
+    }
     assert others[-1].causes == {"the linearizability search reached its limit": 1}
 
 
@@ -96,13 +98,14 @@ def test_an_appended_value_is_written_if_its_parts_are(shown, word):
 
 
 def test_stale_reads_among_deletes_and_repeated_values_agree_with_the_definition():
-    """Each write that may have given the read its value is replaced. An example has only such reads."""
+    """A read is stale if every write that could have given its value was superseded. Examples have only
+    those."""
     rng, count = random.Random(3), 0
     for _ in range(1500):
         accesses = drawn(rng, 7, distinct=False)
-        for one in accesses:
-            if one.kind in ("cas", "append"):
-                one.kind, one.seen, one.value = "write", (), one.value if one.kind == "cas" else None
+        for op in accesses:
+            if op.kind in ("cas", "append"):
+                op.kind, op.seen, op.value = "write", (), op.value if op.kind == "cas" else None
         writes, stale = [access for access in accesses if access.kind == "write"], set()
         for read in set(accesses) - set(writes):
             ends = [
@@ -136,17 +139,17 @@ def run(quorum):
 
 def test_weak_quorums_give_small_counter_examples_that_break_the_model_again():
     history = run(1)
-    broken = [one for one in judge(of_run(history), age_ms=10) if one.broken]
+    broken = [verdict for verdict in judge(of_run(history), age_ms=10) if verdict.broken]
     assert {"regular register", "linearizable", BEHIND, "at most 10 ms behind"} <= {
-        one.model for one in broken
+        verdict.model for verdict in broken
     }
-    for one in broken:
-        assert 2 <= len(one.example) <= 6
-        part = excerpt(history, one.example)
+    for verdict in broken:
+        assert 2 <= len(verdict.example) <= 6
+        part = excerpt(history, verdict.example)
         assert part.messages
-        assert one.model in {again.model for again in judge(of_run(part), age_ms=10) if again.broken}
+        assert verdict.model in {again.model for again in judge(of_run(part), age_ms=10) if again.broken}
 
 
 def test_majorities_keep_a_regular_register():
-    words = {one.model: one.word for one in judge(of_run(run(2)))}
+    words = {verdict.model: verdict.word for verdict in judge(of_run(run(2)))}
     assert words["regular register"] == words["read your writes"] == words["written values"] == "kept"
