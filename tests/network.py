@@ -38,9 +38,9 @@ class ScriptedLoop(virtual.VirtualLoop):
             self.call_soon(due.callback, context=due.context)
 
 
-def run(story: Coroutine[Any, Any, T]) -> T:
+def run(scenario: Coroutine[Any, Any, T]) -> T:
     """Run a scenario in virtual time."""
-    return virtual.run(story, ScriptedLoop)
+    return virtual.run(scenario, ScriptedLoop)
 
 
 def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:

@@ -119,7 +119,7 @@ def _tables(hunts: Sequence[Hunt]) -> Iterator[RenderableType]:
             where = f"{result.name}: {alarm.profile} {alarm.seed} fails without it, too: "
             yield Text(where + text, style="yellow")
     caught = [hunt for hunt in hunts if hunt.caught]
-    last = max((one.seeds for one in caught if one.seed >= 0), default=0)
+    last = max((result.seeds for result in caught if result.seed >= 0), default=0)
     yield Text("")
     yield Text(
         f"{len(caught)} of {counted(len(hunts), 'mutant')} caught; the slowest after {counted(last, 'seed')}"

@@ -391,13 +391,13 @@ class Cluster:
 
     def crash(self, name: str) -> SimFiles:
         """Kill a node's process now. Return its disk in the state that a killed process leaves."""
-        life = self.lives.pop(name)
-        life.files.dead = True
-        life.disk.kill()
+        process = self.lives.pop(name)
+        process.files.dead = True
+        process.disk.kill()
         self.network.crash(name)
         # Closing the crashed node only frees its tasks, and reaches neither disk nor network.
-        self._crash_cleanups.append(self.loop.create_task(_close_crashed(life)))
-        return life.disk
+        self._crash_cleanups.append(self.loop.create_task(_close_crashed(process)))
+        return process.disk
 
     async def kill(self, *names: str) -> None:
         """Crash nodes, and wait until the others have noticed."""
@@ -437,9 +437,9 @@ class Cluster:
         self.delay = None
         self.network.heal()
         for name in list(self.lives):
-            life = self.lives[name]
-            if life.server is not None:
-                await life.server.stop(0)
+            process = self.lives[name]
+            if process.server is not None:
+                await process.server.stop(0)
             await self.stop(name)
         for task in self._crash_cleanups:
             await task
@@ -474,8 +474,8 @@ class Cluster:
     def is_linked(self) -> bool:
         """Whether every live node has links to all others."""
         return all(
-            life.node.transport.is_up(NodeId(other), lane)
-            for name, life in self.lives.items()
+            process.node.transport.is_up(NodeId(other), lane)
+            for name, process in self.lives.items()
             for other in self.lives
             if other != name
             for lane in (0, 1)
@@ -483,26 +483,26 @@ class Cluster:
 
     def is_agreed(self) -> bool:
         """Whether live nodes have links to each other and one layout, and know who is down."""
-        if len({life.node.members.state.layout.digest for life in self.lives.values()}) > 1:
+        if len({process.node.members.state.layout.digest for process in self.lives.values()}) > 1:
             return False
         return self.is_linked() and all(
             up == (node in self.lives)
-            for life in self.lives.values()
-            for node, up in zip(life.node.members.view.nodes, life.node.members.view.up, strict=True)
+            for process in self.lives.values()
+            for node, up in zip(process.node.members.view.nodes, process.node.members.view.up, strict=True)
         )
 
     def is_settled(self) -> bool:
         """Whether ``is_agreed`` holds and no rebalancing is in progress."""
-        layouts = (life.node.members.state.layout for life in self.lives.values())
+        layouts = (process.node.members.state.layout for process in self.lives.values())
         return all(layout.is_settled for layout in layouts) and self.is_agreed()
 
     def is_demoted(self, name: str) -> bool:
         """Whether any live node has demoted this node."""
-        return any(name in life.node.takeover.reasons() for life in self.lives.values())
+        return any(name in process.node.takeover.reasons() for process in self.lives.values())
 
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
-        routes = [life.node.batches.routes for life in self.lives.values()]
+        routes = [process.node.batches.routes for process in self.lives.values()]
         return not any(route.inputs.demoted & self.lives.keys() or route.earlier for route in routes)
 
     @asynccontextmanager
@@ -730,9 +730,9 @@ class Cluster:
 
     def server(self, name: str) -> RespServer:
         """Return a node's RESP server. From the first call on, all running nodes serve commands."""
-        for life in self.lives.values():
-            if life.server is None:
-                life.server = self._serve(life)
+        for process in self.lives.values():
+            if process.server is None:
+                process.server = self._serve(process)
         server = self.lives[name].server
         assert server is not None
         return server
@@ -760,23 +760,23 @@ class Cluster:
 
     def set_clocks(self, hours: float) -> None:
         """Set all wall clocks ``hours`` ahead of virtual time."""
-        for life in self.lives.values():
-            life.clock.offset_ms = int(hours * 3_600_000)
+        for process in self.lives.values():
+            process.clock.offset_ms = int(hours * 3_600_000)
 
     async def collect(self, hours: float) -> None:
         """Advance the wall clocks to ``hours`` after the start, and run garbage collection on all nodes.
 
         The clocks advance in steps with a collection each, because a node takes one big jump for a pause.
         """
-        life = next(iter(self.lives.values()))
-        passed = life.clock.offset_ms / 3_600_000
+        process = next(iter(self.lives.values()))
+        passed = process.clock.offset_ms / 3_600_000
         while passed < hours:
             passed = min(hours, passed + 0.25)
             self.set_clocks(passed)
-            for life in self.lives.values():
-                life.node.collect()
-        for life in self.lives.values():
-            await self.wait_until(lambda node=life.node: not node.collect(), within_s=200)  # type: ignore[misc]
+            for process in self.lives.values():
+                process.node.collect()
+        for process in self.lives.values():
+            await self.wait_until(lambda node=process.node: not node.collect(), within_s=200)  # type: ignore[misc]
 
     # Inspecting and manipulating replicas.
 
@@ -948,12 +948,12 @@ def _split(options: dict[str, Any]) -> dict[str, Any]:
     return {"bucket": bucket, "options": RequestOptions(**options) if options else None}
 
 
-async def _close_crashed(life: Life) -> None:
-    if life.server is not None:
+async def _close_crashed(process: Life) -> None:
+    if process.server is not None:
         with contextlib.suppress(Exception):
-            await life.server.stop(0)
+            await process.server.stop(0)
     with contextlib.suppress(Exception):
-        await life.node.close()
+        await process.node.close()
 
 
 core_cluster = partial(Cluster, node_class=EmbeddedNode)

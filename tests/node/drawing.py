@@ -1,4 +1,4 @@
-"""Updates that draw numbers, and the check that no number comes twice."""
+"""Updates that draw consecutive numbers, and the check that each number is drawn exactly once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 from tests.commands.nodes import Caller, Error
 
 Step = Callable[[Caller, bytes], Awaitable[list[Any]]]
-"""Does some updates of a key, and gives the numbers that they have drawn, or their errors."""
+"""Runs some updates of a key, and returns the numbers that they have drawn, or their errors."""
 
 _COUNT_UP = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], tostring(n)) return n"
 
@@ -47,5 +47,5 @@ STEPS: dict[str, Step] = {
 
 
 def check_each_once(drawn: list[Any]) -> None:
-    assert [one for one in drawn if isinstance(one, Error)] == []
+    assert [reply for reply in drawn if isinstance(reply, Error)] == []
     assert sorted(map(int, drawn)) == list(range(1, len(drawn) + 1))

@@ -1,4 +1,4 @@
-"""Exchanges without a network: stores that can rot, comparisons of two, and rounds among several."""
+"""Anti-entropy without a network: corruptible stores, exchanges between two, and rounds among several."""
 
 from __future__ import annotations
 
@@ -52,13 +52,16 @@ Handler = Callable[[NodeId, bytes], bytes | Awaitable[bytes]]
 
 
 class Disk(MemoryEngine):
-    """A memory engine in which records can rot; writing one anew heals it. ``doubtful``: it may have lost
-    more than it knows. ``refusing``: what cannot be read may come back. ``spaceless``: it does not know in
-    which space that is.
+    """A memory engine whose records can be corrupted. Rewriting a record repairs it.
+
+    Attributes:
+        doubtful: The engine may have lost records that it does not know of.
+        refusing: The read errors may be transient.
+        spaceless: The engine does not know the space of an unreadable record.
     """
 
     def __init__(self) -> None:
-        super().__init__(_Rotting(self))
+        super().__init__(_CorruptibleStore(self))
         self.corrupt: set[bytes] = set()
         self.doubtful = False
         self.refusing = False
@@ -76,7 +79,7 @@ class Disk(MemoryEngine):
         return 0
 
 
-class _Rotting(MemoryStore):
+class _CorruptibleStore(MemoryStore):
     def __init__(self, disk: Disk) -> None:
         super().__init__()
         self.disk = disk
@@ -117,8 +120,9 @@ def one(actor: int, timestamp: int, payload: bytes = b"x") -> bytes:
 
 
 class Side:
-    """One node: its store, its trees, and both halves of an exchange. Buckets "two" and "three" have that
-    n.
+    """One node: its store, its Merkle trees, and both roles of an exchange.
+
+    The buckets "two" and "three" have N=2 and N=3.
     """
 
     def __init__(self, seed: int = 0, *, partition_bits: int = 3) -> None:
@@ -163,18 +167,18 @@ class Side:
         return bytes(self.store.merge_items(items))
 
     def put(self, key: int, stored: bytes, bucket: bytes = BUCKET) -> None:
-        """Merge a version set into what is there, as a write from elsewhere does."""
+        """Merge a version set into the store, as a write from another node does."""
         self.merge([(address(key, bucket), name_of(key, bucket), stored)])
 
     def fill(self, keys: Iterable[int], payload: bytes = b"x") -> None:
-        """The same first write of each key on every side."""
+        """Store a first write of each key, which is identical on every side."""
         numbers = list(keys)
         for at in range(0, len(numbers), 1000):
             part = numbers[at : at + 1000]
             self.merge([(address(key), name_of(key), one(1, key, payload)) for key in part])
 
     def lose(self, key: int) -> None:
-        """The record is gone, and the trees know: as after a lost tail and a start."""
+        """Remove a record from the engine and the trees, as after a restart with a lost log tail."""
         stored = self.engine.get(address(key)) or b""
         self.engine.remove(address(key))
         self.trees.update(
@@ -188,7 +192,7 @@ class Side:
         return self.engine.get(address(key, bucket)) or b""
 
     def contents(self) -> dict[bytes, int]:
-        """Fingerprint of each key; those of nothing visible left out."""
+        """The fingerprint of each key, except for keys without values."""
         found = {
             entry.digest: versions.fingerprint(entry.digest, entry.value or b"")
             for entry in self.engine.scan(b"", LAST, 1 << 30)
@@ -202,10 +206,11 @@ class Side:
 class Talk:
     """An exchange from ``asker`` to ``asked``.
 
+    It records all messages in order in ``payloads``, and the asker's requests separately.
+
     Attributes:
-        payloads: All that went over the wire, in order; the questions alone are in questions.
-        on_pause: Called at each pause, with how many there were before.
-        distort: What becomes of each reply on its way.
+        on_pause: Called at each pause, with the number of earlier pauses.
+        distort: Transforms each reply in transit.
         pushed: Keys that the asker pushed.
     """
 
@@ -223,7 +228,7 @@ class Talk:
         self.shared: Callable[[int], Sequence[int]] = lambda n: range(asker.trees.partitions)
 
     def run(self) -> ExchangeProgress:
-        """Nothing in it waits: the whole exchange is one step."""
+        """Run the whole exchange synchronously, which works because nothing in it waits."""
         comparison = MerkleComparison(
             self.asker.local_replica,
             begin=self.asker.begin(),
@@ -271,7 +276,7 @@ def seen_only(actor: int, timestamp: int) -> bytes:
 
 
 def mutations(reply: bytes, draw: st.DataObject) -> bytes:
-    """Bytes that are no reply, one of another shape, or nearly the right one."""
+    """Draw a corrupted reply: random bytes, a message of another shape, or a nearly correct one."""
     kind = draw.draw(st.sampled_from(["bytes", "shape", "flip", "cut", "fields"]))
     if kind == "bytes":
         return draw.draw(st.binary(max_size=60))
@@ -318,7 +323,7 @@ def packed_uint32(*numbers: int) -> bytes:
 
 
 class DirectPeers:
-    """One node's end of the wire between all nodes of a test."""
+    """One node's peer interface, which calls the handlers of the other nodes directly."""
 
     def __init__(self, cluster: ExchangeCluster, node: NodeId) -> None:
         self._cluster = cluster
@@ -339,7 +344,7 @@ class DirectPeers:
 
 
 class Hints:
-    """The hints of all nodes: whom they wait for, and how many were lost."""
+    """A fake hint store for all nodes: the targets with pending hints, and the number of lost hints."""
 
     def __init__(self) -> None:
         self.waiting: set[str] = set()
@@ -347,11 +352,11 @@ class Hints:
 
 
 class ExchangeCluster:
-    """Nodes with a store and an exchange each.
+    """Nodes with a store and an anti-entropy service each.
 
     Attributes:
         calls: (asker, asked) of each EXCHANGE call.
-        on_call: Called before each is answered, with the asked node; what it raises is the call's outcome.
+        on_call: Called with the asked node before each call is answered. If it raises, the call fails.
     """
 
     def __init__(self, count: int = 3, *, interval_ms: int = 0, **options: Any) -> None:
@@ -395,7 +400,7 @@ class ExchangeCluster:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(30):
-            # What is waited for has no event of its own.
+            # The condition has no event to wait on.
             while not condition():  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
@@ -411,13 +416,13 @@ class ExchangeCluster:
         await self.until(lambda: not service.statistics().running)
 
 
-def run(story: Callable[[ExchangeCluster], Awaitable[None]], **options: Any) -> None:
+def run(scenario: Callable[[ExchangeCluster], Awaitable[None]], **options: Any) -> None:
     async def main() -> None:
         cluster = ExchangeCluster(**options)
         for service in cluster.services.values():
             service.start()
         try:
-            await story(cluster)
+            await scenario(cluster)
         finally:
             await cluster.stop()
 

@@ -19,7 +19,7 @@ def fail_writes(cluster: Cluster) -> None:
 
 
 def fail_syncs(cluster: Cluster) -> None:
-    """After the first failed sync the engine takes no writes."""
+    """After the first failed sync the engine accepts no writes."""
     cluster.disks[SICK].script.inject(Fault("sync", errno.EIO, times=1 << 30))
 
 
@@ -30,5 +30,5 @@ def put_behind(cluster: Cluster, key: bytes, stored: bytes) -> None:
 
 
 def recent_stamp(cluster: Cluster) -> int:
-    """A stamp of some milliseconds ago."""
+    """A timestamp from 10 ms ago."""
     return cluster.lives["n1"].clock.wall_ms() - 10 << 16

@@ -1,4 +1,4 @@
-"""What the tests of hints share: a clock, keys, version sets, stores on any engine."""
+"""Shared helpers for the tests of hints: keys, version sets, and hint stores on any engine."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def item_of(number: int, *, actor: int = 1, timestamp: int = 1) -> Item:
 
 
 def add_keys(store: HintStore, owner: NodeId, numbers: Sequence[int]) -> int:
-    """As the coordinator does: names as slices of what clients sent."""
+    """Add key-only hints as the coordinator does, with names that are slices of the clients' input."""
     names = [name_of(number) for number in numbers]
     starts, at = [], 3
     for name in names:
@@ -73,7 +73,7 @@ def add_keys(store: HintStore, owner: NodeId, numbers: Sequence[int]) -> int:
 
 
 def take_all(store: HintStore, owner: NodeId, *, page: int = 3) -> list[Hint]:
-    """A whole walk over an owner's hints."""
+    """Page through all hints for one target."""
     hints: list[Hint] = []
     after: bytes | None = b""
     while after is not None:
@@ -84,6 +84,6 @@ def take_all(store: HintStore, owner: NodeId, *, page: int = 3) -> list[Hint]:
 
 
 def balance(store: HintStore) -> int:
-    """Hints of which nobody can say what became of them; the law is that there are none."""
+    """The number of hints that are unaccounted for, which must be zero."""
     totals = store.statistics()
     return totals.stored - totals.delivered - totals.expired - totals.dropped - totals.present

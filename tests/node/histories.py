@@ -10,14 +10,15 @@ from tests.node.cluster import NodeClient
 KEYS = (b"a", b"b")
 ELEMENTS = (b"x", b"y", b"z")
 KEPT = b"kept"
-"""A member of each collection that nobody removes: a node may have missed that the last one is gone, and then
-tells that there is a collection.
+"""A member of each collection that is never removed.
+
+Otherwise a node that has missed the removal of the last member would report that the collection exists.
 """
 Words = list[bytes]
 
 
 def random_write(rng: random.Random, kind: str | None = None) -> Words:
-    """A command that writes, mostly on one ``kind`` of values, or on any."""
+    """Return a random write command, mostly for values of one ``kind``, or of any kind."""
     key, member, number = rng.choice(KEYS), rng.choice(ELEMENTS), b"%d" % rng.randint(1, 9)
     kinds = {
         "set": [
@@ -53,7 +54,7 @@ def random_write(rng: random.Random, kind: str | None = None) -> Words:
     chosen = (
         kinds[kind]
         if kind is not None and rng.random() < 0.9
-        else [one for some in kinds.values() for one in some]
+        else [words for commands in kinds.values() for words in commands]
     )
     return rng.choice([*chosen, *any_kind])
 

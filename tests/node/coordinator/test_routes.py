@@ -23,11 +23,11 @@ def bucket_with(**properties):
     return Bucket(b"0", 1, 0, BucketProperties(**properties), True, None)
 
 
-def routing_inputs_of(bucket, layout=LAYOUT, down=(), unlinked=(), **facts):
+def routing_inputs_of(bucket, layout=LAYOUT, down=(), unlinked=(), **cluster_state):
     """``unlinked`` nodes are up, but have no link to this one."""
     view = View(1, layout, ME, {*layout.names} - {*down, *unlinked})
     modes = {bucket.name: mode} if (mode := mode_of(bucket)) else {}
-    return RoutingInputs(view, modes=modes, topology=Topology(indirect=frozenset(unlinked)), **facts)
+    return RoutingInputs(view, modes=modes, topology=Topology(indirect=frozenset(unlinked)), **cluster_state)
 
 
 @pytest.mark.parametrize(

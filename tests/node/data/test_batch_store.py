@@ -62,10 +62,12 @@ def test_comparison_says_same_or_gives_the_set_within_its_limit() -> None:
         put(store, b"k%d" % number, bytes(600))
     digests = [record_of(store, b"k%d" % number).digest for number in range(4)]
     held = store.sets(digests)
-    fingerprints = [versions.fingerprint(key, one) for key, one in zip(digests, held, strict=True)]
+    fingerprints = [versions.fingerprint(key, encoded) for key, encoded in zip(digests, held, strict=True)]
     fingerprints[1:] = [1, 1, 1]
     store.read_bytes_max = 1000
-    found = store.compare(4, b"".join(digests), b"".join(one.to_bytes(8, "little") for one in fingerprints))
+    found = store.compare(
+        4, b"".join(digests), b"".join(fingerprint.to_bytes(8, "little") for fingerprint in fingerprints)
+    )
     assert bytes(found.status) == bytes(
         (replica.SAME, replica.DIFFERENT, replica.DIFFERENT, replica.UNREADABLE)
     )

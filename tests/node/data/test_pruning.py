@@ -1,4 +1,5 @@
-"""What collection leaves of counters, collections and elements reads as before, also beside late copies."""
+"""Pruning does not change how counters, collections and elements read, even after merges with stale
+copies."""
 
 from __future__ import annotations
 
@@ -29,21 +30,22 @@ def reduced(data: bytes, now_ms: int = NOW, horizon: int = 0) -> bytes:
 
 
 def shown(data: bytes, now_ms: int = NOW) -> tuple:
-    """What a reader sees: of a key that is nothing, no expiry."""
+    """What a reader sees. A key that does not exist has no expiry."""
     view = typed.look(data, 0, now_ms)
     must_be_visible = view.kind or view.value is not None or view.total is not None
     return view.kind, view.value, view.total, view.expires_at_ms if must_be_visible else -1
 
 
 def is_possible(data: bytes) -> bool:
-    """A fold begins at its own stamp, and a collection is created above its head's floor.
+    """Whether the version set could occur in practice.
 
-    A series has an actor of its own, so no head shares it.
+    A fold begins at its own timestamp, and a collection is created after its head's clear timestamp. A series
+    has an actor of its own, so no head shares it.
     """
     values = versions.decode(data)[1]
     for value in values:
         if value.kind == typed.HEAD and any(
-            (it.actor, it.kind) == (value.actor, typed.TOTAL) for it in values
+            (other.actor, other.kind) == (value.actor, typed.TOTAL) for other in values
         ):
             return False
         first, second = (int.from_bytes(value.payload[at : at + 8], "little") for at in (0, 8))
@@ -55,7 +57,7 @@ def is_possible(data: bytes) -> bool:
 
 
 @given(typed_sets().filter(is_possible))
-def test_a_reduced_key_reads_as_before(data: bytes) -> None:
+def test_pruned_key_reads_as_before(data: bytes) -> None:
     left = reduced(data)
     assert shown(left) == shown(data)
     assert reduced(left) == left
@@ -63,13 +65,13 @@ def test_a_reduced_key_reads_as_before(data: bytes) -> None:
         typed.look(left, 0, NOW).cleared_at >= typed.look(data, 0, NOW).cleared_at
         or not versions.decode(data)[1]
     )
-    # A replica that has reduced nothing yet brings nothing back.
+    # Merging with a replica that has not pruned yet resurrects nothing.
     assert shown(versions.merge(left, data)) == shown(data)
 
 
 @pytest.mark.parametrize("later", [0, 1, 1 << 20])
-def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: int) -> None:
-    """Two nodes have made the set, and only the first one has given it an expiry."""
+def test_expiry_of_an_older_head_still_applies_to_a_concurrent_creation(later: int) -> None:
+    """Two nodes have created the set, and only the first one has given it an expiry."""
     first = (NOW - 1000) << 16
     heads = [
         versions.Value(actor, at, 0, typed.HEAD, expiry, b"", struct.pack("<QQB", first - 1, at, typed.SET))
@@ -83,21 +85,21 @@ def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: i
 
 
 @given(typed_sets(), st.integers(-4, 4).map(timestamp))
-def test_a_reduced_element_reads_as_before(data: bytes, cleared_at: int) -> None:
+def test_pruned_element_reads_as_before(data: bytes, cleared_at: int) -> None:
     """Elements with a head or an expiry are pruned by ``prune_field``."""
     entries, values = versions.decode(data)
     lasting = [value._replace(expires_at_ms=-1) for value in values if value.kind != typed.HEAD]
     data = versions.encode(entries, lasting)
     ages = {"tombstone_horizon": 0, "entry_horizon": 0}
     left = prune_element(data, *versions.decode(data), cleared_at=cleared_at, **ages)
-    before, after = (typed.look(one, cleared_at, NOW, True) for one in (data, left))
+    before, after = (typed.look(encoded, cleared_at, NOW, True) for encoded in (data, left))
     assert (after.value, after.total) == (before.value, before.total)
     merged = typed.look(versions.merge(left, data), cleared_at, NOW, True)
     assert (merged.value, merged.total) == (before.value, before.total)
 
 
 @given(typed_sets(), st.sampled_from([typed.SET, typed.HASH, typed.SORTED]))
-def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -> None:
+def test_reopened_key_loses_to_every_newer_write(data: bytes, kind: int) -> None:
     last = max(versions.timestamp_max(data), typed.look(data, 0, NOW).cleared_at)
     deleted = versions.event(data, None, 99, last + 1, flags=versions.TOMBSTONE)
     cleared_at = typed.look(deleted, 0, NOW).cleared_at
@@ -105,7 +107,7 @@ def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -
     view = typed.look(again, 0, NOW)
     assert (view.kind, view.cleared_at, view.value, view.total) == (kind, cleared_at, None, None)
     assert with_new_head(again, cleared_at, kind) == again
-    # Others may not have done it yet, or do it at the same time.
+    # Other replicas may not have reopened the key yet, or may do so concurrently.
     assert versions.merge(again, deleted) == versions.merge(deleted, again) == again
     assert shown(reduced(again)) == shown(again)
     created = struct.pack("<QQB", cleared_at, cleared_at + 2, typed.SET)
@@ -118,20 +120,20 @@ def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_ended_series_become_one_total_everywhere(seed: int) -> None:
-    """Nodes fold by themselves, at any time, and hear of each other late; the sum stays what it was."""
-    chosen = random.Random(seed)
+def test_ended_series_fold_into_one_total_on_every_replica(seed: int) -> None:
+    """Nodes fold independently, at any time, and the sum does not change."""
+    rng = random.Random(seed)
     replicas, total, now_ms = [b""] * 3, 0, NOW
     for run in range(60):
-        now_ms += chosen.randrange(2 * DAY)
-        node = chosen.randrange(3)
-        amount = chosen.randint(-5, 9)
-        # Each time another run of a node.
+        now_ms += rng.randrange(2 * DAY)
+        node = rng.randrange(3)
+        amount = rng.randint(-5, 9)
+        # Each increment comes from a new run of a node, so it has a new actor.
         replicas[node] = typed.increment(replicas[node], 0, run + 1, now_ms << 16, amount)
         total += amount
-        # Within ten days everybody has heard of everything: that is what the horizon promises.
+        # The horizon promises that every replica has every write within ten days.
         replicas[:] = [versions.merge(replica, replicas[node]) for replica in replicas]
-        node = chosen.randrange(3)
+        node = rng.randrange(3)
         replicas[node] = reduced(replicas[node], now_ms, (now_ms - 10 * DAY) << 16)
     assert {typed.look(replica, 0, now_ms).total for replica in replicas} == {total}
     horizon = (now_ms - 10 * DAY) << 16
@@ -140,7 +142,7 @@ def test_ended_series_become_one_total_everywhere(seed: int) -> None:
 
 
 def test_an_expired_counter_stays_expired() -> None:
-    """A node was cut off while the counter lived; what it has added comes after collection."""
+    """A node was cut off while the counter was live, and its increment arrives after the pruning."""
     counted = typed.increment(b"", 0, 1, timestamp(0), 7)
     payload = (0).to_bytes(8, "little") + timestamp(1).to_bytes(8, "little") + b"\0"
     (total,) = versions.decode(counted)[1]
@@ -151,12 +153,12 @@ def test_an_expired_counter_stays_expired() -> None:
     left = reduced(counted, NOW + 11)
     assert versions.is_dead(left)
     assert typed.look(versions.merge(left, late), 0, NOW + 11).total is None
-    # What is added after that counts.
+    # Increments after the expiry count.
     again = typed.increment(left, typed.look(left, 0, NOW + 11).cleared_at, 2, timestamp(12), 1)
     assert typed.look(versions.merge(again, late), 0, NOW + 13).total == 1
 
 
-def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
+def test_tombstone_is_purged_once_it_is_older_than_the_horizon() -> None:
     counted = typed.increment(b"", 0, 1, timestamp(0), 7)
     deleted = versions.event(counted, None, 1, timestamp(5), flags=versions.TOMBSTONE)
     assert versions.is_dead(deleted)
@@ -170,7 +172,7 @@ def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
 
 
 class Moment(DotSource):
-    """Gives the stamp of a moment to the one write that is made in it."""
+    """A dot source with a fixed timestamp, for a single write."""
 
     def __init__(self, actor: int, at: int) -> None:
         super().__init__(actor, 0)
@@ -181,7 +183,7 @@ class Moment(DotSource):
 
 
 class Elements(RecordContainer):
-    """Says of every collection that it is empty, or that it is not."""
+    """Reports every collection as empty, or every collection as non-empty."""
 
     def __init__(self, *, is_empty: bool) -> None:
         self.is_empty = is_empty
@@ -191,9 +193,9 @@ class Elements(RecordContainer):
 
 
 def key_of(stored: bytes, node: int, at: int) -> Record:
-    place = {"bucket": b"0", "key": b"k", "name": b"\x010\x00k", "digest": bytes(16)}
+    address = {"bucket": b"0", "key": b"k", "name": b"\x010\x00k", "digest": bytes(16)}
     return Record(
-        **place,
+        **address,
         encoded=stored,
         in_engine=b"",
         readable=True,
@@ -204,7 +206,7 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
 
 
 def change(record: Record, choice: int, amount: int) -> None:
-    """One command of a client, which may be refused."""
+    """Apply one client command, which may be refused."""
     soon_ms = NOW + 100 * amount
     record.container = Elements(is_empty=amount <= 2)
     with suppress(WrongType):
@@ -222,36 +224,40 @@ def change(record: Record, choice: int, amount: int) -> None:
 
 
 def seen(stored: bytes, now_ms: int) -> tuple:
-    """What clients see of a key, without its stamps."""
+    """What clients see of a key, without its timestamps."""
     kind, value, total, expires_at_ms = shown(stored, now_ms)
     return (kind, expires_at_ms) if kind else (value and value.payload, total, expires_at_ms)
 
 
-def heard_by_all(replicas: list[bytes]) -> list[bytes]:
+def converged(replicas: list[bytes]) -> list[bytes]:
     return [versions.merge(versions.merge(*replicas[:2]), replicas[2])] * 3
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_cluster_that_collects_shows_what_one_without_collection_shows(seed: int) -> None:
-    """Nodes hear late of each other's writes; in one cluster they collect, and in its twin they do not."""
-    chosen = random.Random(seed)
+def test_cluster_with_pruning_shows_the_same_as_one_without(seed: int) -> None:
+    """Writes spread with a delay. The nodes of one cluster prune, and those of its twin do not."""
+    rng = random.Random(seed)
     for _ in range(40):
         twin, collected = [b""] * 3, [b""] * 3
         for now_ms in range(NOW, NOW + 10):
-            node, other = chosen.randrange(3), chosen.randrange(3)
-            choice, amount = chosen.randrange(8), chosen.randint(1, 5)
+            node, other = rng.randrange(3), rng.randrange(3)
+            choice, amount = rng.randrange(8), rng.randint(1, 5)
             for replicas in (twin, collected):
                 record = key_of(replicas[node], node, now_ms << 16)
                 change(record, choice, amount)
                 replicas[node] = record.encoded
                 replicas[other] = versions.merge(replicas[node], replicas[other])
-            if chosen.random() < 0.5 and typed.is_typed(collected[other]):
+            if rng.random() < 0.5 and typed.is_typed(collected[other]):
                 collected[other] = reduced(collected[other], now_ms)
-            assert [seen(one, now_ms) for one in collected] == [seen(one, now_ms) for one in twin]
-        twin, collected = heard_by_all(twin), heard_by_all(collected)
+            assert [seen(encoded, now_ms) for encoded in collected] == [
+                seen(encoded, now_ms) for encoded in twin
+            ]
+        twin, collected = converged(twin), converged(collected)
         for now_ms in range(NOW + 50, NOW + 600, 100):
-            assert [seen(one, now_ms) for one in collected] == [seen(one, now_ms) for one in twin]
-            node = chosen.randrange(3)
+            assert [seen(encoded, now_ms) for encoded in collected] == [
+                seen(encoded, now_ms) for encoded in twin
+            ]
+            node = rng.randrange(3)
             if typed.is_typed(collected[node]):
                 collected[node] = reduced(collected[node], now_ms)
 
@@ -273,9 +279,9 @@ def test_the_shortcut_for_an_expired_counter_spares_the_totals_of_other_replicas
 
 
 @pytest.mark.parametrize("twin", [typed, reference_typed])
-@pytest.mark.parametrize(("created_ms", "bottom_ms"), [(NOW - 10, NOW - 100), (NOW - 200, 0)])
+@pytest.mark.parametrize(("created_ms", "cleared_at_ms"), [(NOW - 10, NOW - 100), (NOW - 200, 0)])
 def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_elements(
-    twin, created_ms, bottom_ms
+    twin, created_ms, cleared_at_ms
 ):
     """The writer was on the side of a network partition that had no replica."""
 
@@ -286,7 +292,7 @@ def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_eleme
 
     merged = versions.merge(head(10, NOW - 1000, NOW - 100), head(11, created_ms, NOW + DAY))
     for data in (merged, reduced(merged)):
-        assert twin.look(data, 0, NOW)[:3] == (typed.HASH, NOW + DAY, bottom_ms << 16)
+        assert twin.look(data, 0, NOW)[:3] == (typed.HASH, NOW + DAY, cleared_at_ms << 16)
     # Until the replicas have confirmed the expiry, the old elements are only hidden.
     assert twin.look(merged, 0, 0).cleared_at == 0
 
@@ -295,7 +301,7 @@ def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_eleme
 @pytest.mark.parametrize(
     ("kind", "expiry_ms"), [(0, NOW + DAY), (0, -1), (typed.HASH, NOW + DAY), (typed.HASH, -1)]
 )
-def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, kind, expiry_ms):
+def test_tombstone_of_an_expiry_hides_as_much_as_its_head_despite_a_later_creation(twin, kind, expiry_ms):
     """Another replica may still hold what was written between the head and its expiry."""
 
     def head(actor, created, expiry_ms):

@@ -1,4 +1,4 @@
-"""Pruning at the exact stamps of floors, horizons, expiries and proofs."""
+"""Pruning at the exact timestamps of flushes, horizons, expiries and proofs."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def change(store, address, method, *arguments):
         ("expires_at_ms", [END_MS, END_MS, END_MS, -1]),
     ],
 )
-def test_the_first_look_at_a_record(store, name, expected):
+def test_accessor_is_correct_as_the_first_call_on_a_record(store, name, expected):
     assert [
         getattr(record_of(store, key), name) for key in (b"string", b"counter", b"hash", b"none")
     ] == expected
@@ -100,7 +100,7 @@ def test_a_hash_whose_fields_have_expired_begins_again_without_its_expiry(store)
         ([b"hash", FIELD], ("expire_field", -1, 0)),
     ],
 )
-def test_an_expiry_ends_a_write_that_a_fast_clock_has_stamped_after_it(store, address, write):
+def test_expiry_hides_a_write_to_which_a_fast_clock_gave_a_later_timestamp(store, address, write):
     store.hybrid.advance(END_MS << 16)
     assert change(store, address, *write).exists
     store.clock.pass_ms(100)

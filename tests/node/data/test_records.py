@@ -1,4 +1,4 @@
-"""One key as commands see it: changes are seen by the next command, and a refused one has changed nothing."""
+"""``Record``, a key as commands see it: the next command sees a change, and a refused one changes nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.node.store import BUCKET, add, put, record_of, store_of
 
 @pytest.fixture
 def record() -> Record:
-    """Of a key that nobody has written."""
+    """The record of a key that has never been written."""
     return record_of(store_of(HandClock()), b"k")
 
 
@@ -84,7 +84,7 @@ def test_unreadable_record_is_an_error_and_never_an_absent_key(record: Record, r
     assert record.payload == b"blind"
 
 
-def test_counter_adds_up_beside_the_plain_value(record: Record) -> None:
+def test_counter_adds_to_its_base_value(record: Record) -> None:
     record.put(b"40")
     record.add(3 * UNIT)
     record.add(-UNIT)
@@ -95,8 +95,8 @@ def test_counter_adds_up_beside_the_plain_value(record: Record) -> None:
     assert (record.payload, len(versions.decode(record.encoded)[1])) == (b"7", 1)
 
 
-def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, monkeypatch) -> None:
-    """Each run of a node has a total of its own; they must not fill a record without limit."""
+def test_counter_with_too_many_series_is_refused_until_it_is_set(record: Record, monkeypatch) -> None:
+    """Each run of a node adds a total of its own, and these must not grow a record without limit."""
     monkeypatch.setattr(counters, "SERIES_MAX", 2)
     monkeypatch.setattr(records, "_FEW_TOTALS_BYTES", 0)
     for seed in (1, 2):
@@ -112,7 +112,7 @@ def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, mon
     assert record.payload == b"3"
 
 
-def test_collection_and_value_keep_out_of_each_others_way() -> None:
+def test_operation_on_the_wrong_type_is_refused_and_changes_nothing() -> None:
     store = store_of(HandClock())
     put(store, b"value", b"v")
     add(store, b"hash", typed.HASH, {b"field": b"v"})
@@ -130,8 +130,8 @@ def test_collection_and_value_keep_out_of_each_others_way() -> None:
     assert not collection.changed
 
 
-def test_emptied_collection_is_free_for_any_type() -> None:
-    """As in Redis, where a key goes with its last element."""
+def test_emptied_collection_can_become_any_type() -> None:
+    """As in Redis, where a key is deleted with its last element."""
     store = store_of(HandClock())
     add(store, b"k", typed.SET, {b"member": b""})
     element = record_of(store, b"k", bytes((typed.SET,)) + b"member")
@@ -150,7 +150,7 @@ def test_emptied_collection_is_free_for_any_type() -> None:
 
 
 def test_elements_of_another_kind_are_hidden() -> None:
-    """A hash that took the place of a set has none of its members."""
+    """A hash that replaced a set has none of its members."""
     store = store_of(HandClock())
     add(store, b"k", typed.SET, {b"member": b""})
     put(store, b"k", None)
@@ -168,7 +168,8 @@ def test_score_of_an_element_adds_up_as_a_number() -> None:
 
 
 def test_key_of_a_clock_that_was_ahead_can_be_written() -> None:
-    """It goes on from its own stamps; a context from nowhere that claims such ones is refused."""
+    """The write continues from the key's own timestamps. A context that claims such ones for another key is
+    refused."""
     wall = HandClock()
     wall.now_ms += 3_600_000
     ahead = store_of(wall)

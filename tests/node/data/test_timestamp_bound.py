@@ -54,7 +54,7 @@ def value(store: Store) -> bytes:
 def test_a_flush_hides_what_an_earlier_run_wrote_though_the_clock_went_back(
     tmp_path: Path, back_ms: int
 ) -> None:
-    """Within what stamps may be ahead, a flush right after a restart works, and so do writes after it."""
+    """Within the allowed clock offset, a flush right after a restart works, and so do writes after it."""
     engine, store = run(tmp_path, NOON)
     put(store, b"old")
     engine.close()
@@ -67,7 +67,7 @@ def test_a_flush_hides_what_an_earlier_run_wrote_though_the_clock_went_back(
 
 
 def test_a_flush_that_could_hide_nothing_is_refused(tmp_path: Path) -> None:
-    """An hour back: an OK would be a lie."""
+    """The clock went back by an hour, so the flush could not hide the old value and must not succeed."""
     engine, store = run(tmp_path, NOON)
     put(store, b"old")
     engine.close()
@@ -79,9 +79,10 @@ def test_a_flush_that_could_hide_nothing_is_refused(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after_it(tmp_path: Path) -> None:
-    """A bucket that was flushed while clocks were ahead goes on from there. What an update wrote to it was
-    not known as newer than a flush that another node had made before.
+def test_remote_flush_spares_later_writes_with_timestamps_ahead_of_the_clock(tmp_path: Path) -> None:
+    """Writes to a bucket that was flushed while clocks were ahead get timestamps above that flush.
+
+    Regression: such an update was not recognized as newer than an earlier flush at another node.
     """
     engine, store = run(tmp_path, NOON)
     store.buckets.newest_before_start = lambda: store.bound.at_start
@@ -96,8 +97,9 @@ def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after
     engine.close()
 
 
-def test_the_bound_is_written_ahead_and_seldom() -> None:
-    """One record each while, not one a write; above what was covered, below what may be minted."""
+def test_bound_is_persisted_ahead_of_the_clock_and_rarely() -> None:
+    """One record per interval, not per write. The bound is above all covered timestamps, and below the
+    limit."""
     engine = MemoryEngine()
     wall = HandClock(NOON)
     hybrid = HybridClock(wall, node="a", clock_offset_max_ms=500)

@@ -1,4 +1,4 @@
-"""The trees say what is stored: built by scans, kept up by writes, in whatever order the two come."""
+"""Merkle trees match the stored data, however the scans that build them interleave with writes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Store:
             self.buckets.set_properties(name, BucketProperties(n=n))
 
     def start(self) -> None:
-        """Begin with what is stored, as after a crash."""
+        """Start from the stored data, as after a crash."""
         self.buckets = BucketRegistry(self.engine)
         self.trees = Trees(BITS, page_keys=self.page_keys)
         self.buckets.retire = partial(self.trees.retire, self.engine)
@@ -63,7 +63,7 @@ class Store:
         self.scans = FullScans(self, Mock(is_first_scan=False))
 
     def write(self, bucket: bytes, key: int, timestamp: int, *, seen_only: bool = False) -> None:
-        """Store one value instead of what was there; with ``seen_only`` only the memory of it."""
+        """Replace a key's value. With ``seen_only``, store only its vector clock."""
         name = digest.address_name(bucket, b"%d" % key)
         address = digest.digest(name)
         values = [] if seen_only else [versions.Value(7, timestamp, 0, 0, -1, b"", b"x")]
@@ -71,7 +71,7 @@ class Store:
         before = versions.fingerprint(address, self.engine.get(address) or b"")
         space = self.buckets.for_write(bucket).space
         self.engine.put(address, name, new, space)
-        self._tell(bucket, address, before, versions.fingerprint(address, new))
+        self._update_trees(bucket, address, before, versions.fingerprint(address, new))
 
     def remove(self, bucket: bytes, key: int) -> None:
         address = digest.digest(digest.address_name(bucket, b"%d" % key))
@@ -82,7 +82,7 @@ class Store:
         self.engine.remove(address)
         subtract()
 
-    def _tell(self, bucket: bytes, address: bytes, before: int, after: int) -> None:
+    def _update_trees(self, bucket: bytes, address: bytes, before: int, after: int) -> None:
         n = self.buckets.get(bucket).properties.n
         self.trees.update(n, 1, address, array("Q", [before]), array("Q", [after]))
 
@@ -98,7 +98,7 @@ class Store:
         return self.trees.roots(2, ALL), self.trees.roots(3, ALL)
 
     def rebuilt_roots(self) -> tuple[bytes, bytes]:
-        """What trees would say that are built from what is stored now."""
+        """The roots of trees that are built from scratch from the stored data."""
         trees = built_trees(self.engine, self.buckets, BITS)
         return trees.roots(2, ALL), trees.roots(3, ALL)
 
@@ -116,14 +116,14 @@ events = st.one_of(
 
 @given(st.integers(1, 5), st.booleans(), st.lists(events, max_size=60))
 def test_incremental_root_equals_a_rebuilt_one(
-    page_keys: int, is_log: bool, story: Sequence[tuple[str, bytes, int]]
+    page_keys: int, is_log: bool, steps: Sequence[tuple[str, bytes, int]]
 ) -> None:
-    """Trees say what is stored, however writes, flushes, build steps and starts anew interleave."""
+    """The trees match the data, however writes, flushes, build steps and restarts interleave."""
     store = Store(page_keys, is_log)
     for key in range(30):
         store.write(b"three" if key % 2 else b"two", key, 1)
     store.step()
-    for timestamp, (kind, bucket, key) in enumerate(story, start=2):
+    for timestamp, (kind, bucket, key) in enumerate(steps, start=2):
         if kind == "write":
             store.write(bucket, key, timestamp, seen_only=timestamp % 5 == 0)
         elif kind == "remove":
@@ -146,8 +146,8 @@ def test_incremental_root_equals_a_rebuilt_one(
     assert [space for space in store.engine.spaces() if space not in live and store.engine.count(space)] == []
 
 
-def test_flush_changes_the_trees_of_its_own_keys_in_steps_that_others_do_not_lengthen() -> None:
-    """A bucket that is flushed again and again must not keep the replicas of others from being compared."""
+def test_flush_updates_the_trees_in_steps_proportional_to_its_own_keys() -> None:
+    """A bucket that is flushed repeatedly must not block anti-entropy for the other buckets."""
     store = Store(page_keys=10)
     for key in range(500):
         store.write(b"three", key, key + 1)
@@ -172,7 +172,7 @@ def test_flush_changes_the_trees_of_its_own_keys_in_steps_that_others_do_not_len
 
 
 def test_only_built_partitions_have_a_root() -> None:
-    """What is half built must not be compared: it would look like a replica that lost its keys."""
+    """A half-built tree must not be compared: it would look like a replica that lost its keys."""
     store = Store(page_keys=1)
     for key in range(40):
         store.write(b"three", key, key + 1)
@@ -186,8 +186,8 @@ def test_only_built_partitions_have_a_root() -> None:
     assert store.trees.statistics().built == 1 << BITS
 
 
-def test_step_looks_at_one_page() -> None:
-    """Requests come between the steps."""
+def test_build_step_scans_one_page() -> None:
+    """Requests are served between the steps."""
     store = Store(page_keys=7)
     for key in range(70):
         store.write(b"three", key, key + 1)
@@ -208,7 +208,7 @@ def test_keys_of_another_n_have_trees_of_their_own() -> None:
     assert store.trees.replica_counts == [2, 3]
 
 
-def test_n_that_appears_while_trees_are_built_stands_where_they_stand() -> None:
+def test_n_that_appears_during_a_build_gets_correct_trees() -> None:
     store = Store(page_keys=2)
     for key in range(20):
         store.write(b"three", key, key + 1)
@@ -241,7 +241,7 @@ def test_retired_and_unreadable_records_are_not_counted() -> None:
     assert store.trees.statistics().unreadable == 1
 
 
-def test_wrong_leaf_is_corrected_by_what_its_keys_add_up_to() -> None:
+def test_wrong_leaf_is_corrected_to_the_sum_of_its_keys() -> None:
     store = Store()
     store.build()
     store.write(b"three", 1, 1)
@@ -258,7 +258,8 @@ def test_wrong_leaf_is_corrected_by_what_its_keys_add_up_to() -> None:
 
 
 def test_shape_follows_from_the_partitions_alone() -> None:
-    """Peers compare trees of one shape, whatever each of them holds; leaves together stay near a million."""
+    """Peers compare trees of the same shape, whatever they hold. The total number of leaves stays near a
+    million."""
     assert [leaf_bits_for(bits) for bits in (0, 3, 10, 14, 16)] == [10, 10, 10, 6, 5]
 
 

@@ -58,9 +58,10 @@ def values_of(stored):
 class Replica:
     """A store whose collector sees the time ``NOW``. It also plays the other replicas and the leader.
 
+    It records the digests and the callback of each request for a confirmation.
+
     Attributes:
         hidden, sweeper, reviver: Separate from those of the collector, for tests of these parts alone.
-        questions: The digests and the callback of each request for a confirmation.
         shared, passed: The records that were revived, and those that went to a leader.
     """
 

@@ -1,4 +1,4 @@
-"""Collection takes what nobody can miss, when nobody can miss it, and nothing else."""
+"""Garbage collection removes only what no replica or reader needs any more."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def keys(store: Store) -> int:
     return len(store.engine.scan(b"", b"\xff" * 16, 1000))
 
 
-def test_an_expired_value_goes_and_a_living_one_stays() -> None:
-    """Disk space of a cache comes back, on a node that is alone with everything."""
+def test_expired_values_are_removed_and_live_ones_stay() -> None:
+    """A single node reclaims the disk space of a cache."""
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
     for number in range(300):
@@ -56,7 +56,7 @@ def test_an_expired_value_goes_and_a_living_one_stays() -> None:
     assert collector.expiring == {b"0": 1}
 
 
-def test_what_others_may_hold_is_still_known_as_seen() -> None:
+def test_expired_value_that_other_replicas_may_hold_leaves_a_tombstone() -> None:
     """In a cluster a replica that missed the collection must not bring the value back."""
     wall = HandClock()
     store = store_of(wall, horizon=0)
@@ -74,9 +74,10 @@ def test_what_others_may_hold_is_still_known_as_seen() -> None:
     assert versions.merge(record.encoded, elsewhere) == record.encoded
 
 
-def test_what_expires_leaves_nothing_and_is_found_by_its_time() -> None:
-    """A cache of a cluster takes the room of what is alive: deletes and new values included, as long as
-    none lives shorter than what it replaces.
+def test_ephemeral_values_are_found_by_their_deadlines_and_leave_no_tombstone() -> None:
+    """A cache in a cluster needs space only for its live data.
+
+    That holds with deletes and overwrites too, as long as no write expires before the value that it replaces.
     """
     wall = HandClock()
     store = store_of(wall, horizon=0)
@@ -109,7 +110,7 @@ def test_what_expires_leaves_nothing_and_is_found_by_its_time() -> None:
 
 
 def test_big_values_that_expire_together_are_not_read_together() -> None:
-    """A page of them would be more than the memory has."""
+    """A full page of them would not fit in memory."""
     wall = HandClock()
     store = store_of(wall, horizon=0)
     collector = Collector(store, wall, HORIZON_MS)
@@ -117,7 +118,7 @@ def test_big_values_that_expire_together_are_not_read_together() -> None:
     for number in range(20):
         put(store, b"%d" % number, bytes(3 << 20), NOON + 1000)
     wall.now_ms = NOON + 1000 + GRACE_MS
-    # Each look at the clock is 10 ms later, so a step ends with its first page.
+    # Each clock reading is 10 ms later, so a step ends after its first page.
     wall.monotonic_ns = count(0, 10_000_000).__next__
     found = [keys(store)]
     while collector.expire():
@@ -125,8 +126,8 @@ def test_big_values_that_expire_together_are_not_read_together() -> None:
     assert found == [20, 14, 8, 2, 0]
 
 
-def test_deadlines_of_what_was_flushed_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cache that is flushed and filled every night, with a month to live."""
+def test_deadlines_of_flushed_keys_do_not_accumulate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For example, a cache with a TTL of a month that is flushed and refilled every night."""
     monkeypatch.setattr(collection, "_OBSOLETE_MAX", 100)
     wall = HandClock()
     store = store_of(wall, horizon=0)
@@ -144,7 +145,7 @@ def test_deadlines_of_what_was_flushed_do_not_pile_up(monkeypatch: pytest.Monkey
     assert keys(store) == 0
 
 
-def test_what_was_there_at_the_start_expires_as_well() -> None:
+def test_keys_from_before_the_start_expire_as_well() -> None:
     wall = HandClock()
     store = store_of(wall, horizon=0)
     for number in range(700):
@@ -172,8 +173,8 @@ EVENTS = st.sampled_from(
 
 @given(st.lists(EVENTS, min_size=8, max_size=14))
 @example([("write", 0, 20), ("tell", 0, 1), ("write", 0, 1), ("wait", 3, 0), ("collect", 0, 0)])
-def test_what_was_replaced_never_comes_back(events) -> None:
-    """Whatever replicas have forgotten, and whoever has missed it."""
+def test_replaced_value_is_never_resurrected(events) -> None:
+    """This holds whatever the replicas have purged, and whichever replica has missed a write."""
     wall = HandClock()
     nodes = [store_of(wall, horizon=0) for _ in range(3)]
     for number, store in enumerate(nodes):
@@ -185,59 +186,62 @@ def test_what_was_replaced_never_comes_back(events) -> None:
         (record,) = nodes[number].records([(nodes[number].buckets.for_write(b"0"), b"k")]).values()
         return record
 
-    def tell(one: int, other: int) -> None:
-        if (record := record_at(one)).encoded:
+    def replicate(source: int, other: int) -> None:
+        if (record := record_at(source)).encoded:
             nodes[other].merge_items([(record.digest, record.name, record.encoded)])
 
-    for what, one, other in events:
+    for what, subject, other in events:
         if what == "wait":
-            wall.now_ms += one * 1000
+            wall.now_ms += subject * 1000
         elif what == "collect":
-            collect_garbage(collectors[one])
+            collect_garbage(collectors[subject])
         elif what == "tell":
-            tell(one, other)
+            replicate(subject, other)
         else:
-            record = record_at(one)
+            record = record_at(subject)
             replaced |= {value[:2] for value in versions.decode(record.encoded)[1]}
             if what == "delete":
                 record.delete()
             else:
                 record.put(b"x", -1 if other < 0 else wall.now_ms + other * 1000)
-            nodes[one].commit([record])
-    for one, other in ((0, 1), (1, 2), (2, 0), (0, 1)):
-        tell(one, other)
+            nodes[subject].commit([record])
+    for subject, other in ((0, 1), (1, 2), (2, 0), (0, 1)):
+        replicate(subject, other)
     for number in range(3):
         assert not {value[:2] for value in record_at(number).siblings()} & replaced
 
 
-def test_an_older_value_that_its_writer_had_missed_stays_hidden() -> None:
-    """A node that was away writes over a key for a second, and has not yet heard of the value before."""
+def test_older_value_that_the_writer_had_missed_stays_hidden() -> None:
+    """A node that was down overwrites a key with a TTL of a second, before it learns of the previous
+    value."""
     wall = HandClock()
     away, other = (store_of(wall, horizon=0) for _ in range(2))
     away.actor, other.actor = 1, 2
 
-    def tell(one: Store, another: Store) -> None:
-        (record,) = one.records([(one.buckets.get(b"0"), b"k")]).values()
-        another.merge_items([(record.digest, record.name, record.encoded)])
+    def replicate(source: Store, target: Store) -> None:
+        (record,) = source.records([(source.buckets.get(b"0"), b"k")]).values()
+        target.merge_items([(record.digest, record.name, record.encoded)])
 
     put(away, b"k", b"first")
-    tell(away, other)
+    replicate(away, other)
     wall.now_ms += 1
     put(other, b"k", b"second")
     wall.now_ms += 1
     put(away, b"k", b"short", wall.now_ms + 1000)
-    tell(away, other)
+    replicate(away, other)
     wall.now_ms += 1000 + GRACE_MS
     collect_garbage(Collector(away, wall, HORIZON_MS))
-    for one, another in ((other, away), (away, other)):
-        tell(one, another)
-        (record,) = another.records([(another.buckets.get(b"0"), b"k")]).values()
+    for source, target in ((other, away), (away, other)):
+        replicate(source, target)
+        (record,) = target.records([(target.buckets.get(b"0"), b"k")]).values()
         assert record.value is None
 
 
 def test_big_siblings_do_not_stop_collection() -> None:
-    """Cause: what a page leaves was read again, as a request reads, and a page of big values is more than one
-    request may read. The job ended with the error, and the node's stop with it. Cure: nothing is read again.
+    """Regression: the survivors of a page were read again under a request's read limit, which large values
+    exceed.
+
+    The error ended the job, and also failed the node's shutdown. Now nothing is read again.
     """
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
@@ -248,7 +252,7 @@ def test_big_siblings_do_not_stop_collection() -> None:
         record.put(b"short", NOON + 1000, covers=())
         store.commit([record])
     wall.now_ms = NOON + 1000 + GRACE_MS
-    # The newest has expired, and what it hid comes into sight: it stays.
+    # The newest value has expired, but it stays, because removing it would uncover the older sibling.
     collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
     assert collector.reduced == 0
@@ -263,8 +267,8 @@ def test_big_siblings_do_not_stop_collection() -> None:
         assert [value.payload for value in record.siblings()] == [big, big]
 
 
-def test_a_tombstone_is_remembered_until_the_horizon() -> None:
-    """Deletes are remembered as long as a node may be away."""
+def test_tombstone_is_kept_until_the_horizon() -> None:
+    """Tombstones are kept for as long as a node may be down."""
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
     put(store, b"a", b"x")
@@ -279,7 +283,7 @@ def test_a_tombstone_is_remembered_until_the_horizon() -> None:
 
 
 def test_a_flushed_bucket_is_left_to_compaction_and_new_data_stays() -> None:
-    """Records of a retired space are garbage by their space alone."""
+    """Records of a retired space are garbage because of their space alone."""
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
     put(store, b"old", b"x")
@@ -306,16 +310,16 @@ values = st.builds(
     st.lists(values, max_size=6, unique_by=lambda value: (value.actor, value.stamp)),
     *[st.integers(-6, 6)] * 2,
 )
-def test_readers_see_no_difference(
-    found: list[versions.Value], floor_offset: int, horizon_offset: int
+def test_pruning_a_string_is_invisible_to_readers(
+    found: list[versions.Value], flush_offset: int, horizon_offset: int
 ) -> None:
-    """Whatever is collected, what is shown now stays as it was, and a stale copy changes nothing."""
+    """The visible values stay the same, and a merge with an unpruned copy changes nothing."""
     ordered = sorted(found, key=lambda value: (value.actor, value.stamp))
     entries = sorted(
         {value.actor: max(v.stamp for v in found if v.actor == value.actor) for value in found}.items()
     )
     stored = versions.encode(entries, ordered)
-    flushed_at = timestamp_at(NOON + floor_offset)
+    flushed_at = timestamp_at(NOON + flush_offset)
     left = prune_string(
         stored,
         entries,
@@ -335,9 +339,8 @@ def test_readers_see_no_difference(
 
 
 def test_a_round_counts_the_keys_with_siblings() -> None:
-    """Siblings are work for whoever reads: their number is a figure to watch. Values that nobody sees, of the
-    past or expired, are none, and neither is a tombstone.
-    """
+    """Siblings cost readers work, so their number is a metric. Flushed or expired values and tombstones do
+    not count."""
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
     for key, values in ((b"one", 1), (b"two", 2), (b"five", 5)):
@@ -369,48 +372,51 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
 # The horizon of a cluster
 
 
-def look(horizon: Horizon, minute: int, *, waiting: bool = False) -> int:
+def advance_to(horizon: Horizon, minute: int, *, waiting: bool = False) -> int:
     return horizon.advance([True, True], NOON + minute * 60_000, has_waiting_hints=waiting)
 
 
-def test_a_hint_now_and_then_does_not_keep_deletes_for_ever() -> None:
-    """A full queue leaves one every few minutes, and it is delivered at once."""
+def test_occasional_hints_do_not_block_tombstone_purging() -> None:
+    """A full send queue leaves a hint every few minutes, which is delivered at once."""
     horizon = Horizon(HORIZON_MS, 60_000)
     for minute in range(60):
-        look(horizon, minute, waiting=minute % 5 == 0)
+        advance_to(horizon, minute, waiting=minute % 5 == 0)
     assert horizon.timestamp == timestamp_at(NOON + 59 * 60_000 - HORIZON_MS)
 
 
-def test_nothing_is_forgotten_while_a_node_lacks_what_it_missed() -> None:
-    """It is up, and its disk takes no hints; once it does it needs as long as after an absence."""
+def test_nothing_is_purged_while_hints_wait_for_a_node() -> None:
+    """The node is up, but its disk accepts no hints. Once it does, it needs as long to catch up as after an
+    outage."""
     horizon = Horizon(HORIZON_MS, 60_000)
-    assert not any(look(horizon, minute, waiting=True) for minute in range(600))
-    assert not any(look(horizon, minute) for minute in range(600, 630))
-    assert look(horizon, 631)
+    assert not any(advance_to(horizon, minute, waiting=True) for minute in range(600))
+    assert not any(advance_to(horizon, minute) for minute in range(600, 630))
+    assert advance_to(horizon, 631)
 
 
-def test_time_in_which_hints_wait_is_none_in_which_replicas_are_compared() -> None:
-    """A node was cut off for weeks. Back, it takes no hints for 28 minutes, and exchanges leave it alone."""
+def test_time_with_pending_hints_does_not_count_as_catch_up_time() -> None:
+    """A node was cut off for weeks. On its return it accepts no hints for 28 minutes, and anti-entropy skips
+    it."""
     horizon = Horizon(HORIZON_MS, 60_000)
     assert not horizon.advance([True, False], NOON)
-    stamps = [look(horizon, minute, waiting=minute < 28) for minute in range(1, 60)]
-    assert next(minute for minute, timestamp in enumerate(stamps, 1) if timestamp) == 57
+    timestamps = [advance_to(horizon, minute, waiting=minute < 28) for minute in range(1, 60)]
+    assert next(minute for minute, timestamp in enumerate(timestamps, 1) if timestamp) == 57
 
 
-def test_who_has_slept_has_not_heard_of_what_came_meanwhile() -> None:
-    """A machine was suspended for a night. As it goes on all others seem up still, and to have been for long;
-    the deletes of the evening are older than the horizon, and it knows none of them.
+def test_horizon_waits_after_the_node_itself_was_suspended() -> None:
+    """A machine was suspended for a night. When it resumes, all peers seem to have been up all along.
+
+    The evening's deletes are older than the horizon, and the node has received none of them.
     """
     horizon = Horizon(HORIZON_MS, 60_000)
-    before = max(look(horizon, minute) for minute in range(60))
+    before = max(advance_to(horizon, minute) for minute in range(60))
     assert before
-    assert look(horizon, 60 + 3000) == before
-    assert look(horizon, 60 + 3029) == before
-    assert max(look(horizon, 60 + minute) for minute in range(3030, 3062)) > before
+    assert advance_to(horizon, 60 + 3000) == before
+    assert advance_to(horizon, 60 + 3029) == before
+    assert max(advance_to(horizon, 60 + minute) for minute in range(3030, 3062)) > before
 
 
-class Passing(HandClock):
-    """Each look at it takes a moment."""
+class AdvancingClock(HandClock):
+    """A clock that advances by 1 ms at each reading."""
 
     def wall_ms(self) -> int:
         self.now_ms += 1
@@ -420,11 +426,12 @@ class Passing(HandClock):
 @pytest.mark.parametrize("ended", ["deleted", "replaced", "expired"])
 @pytest.mark.parametrize("by_deadline", [False, True])
 @pytest.mark.parametrize("tags", [False, True])
-def test_elements_of_a_key_that_ended_long_ago_are_no_part_of_the_next_one(
+def test_elements_of_a_key_that_ended_long_ago_do_not_reappear_in_its_successor(
     ended: str, *, by_deadline: bool, tags: bool
 ) -> None:
-    """A node that was off for weeks forgot what hid them before it had taken them all out."""
-    wall = Passing()
+    """Regression: a node that was off for weeks purged the key's tombstone before it had removed all
+    elements."""
+    wall = AdvancingClock()
     store = store_of(wall, EVERYTHING)
     store.buckets.set_properties(b"0", BucketProperties(tags=tags), 1)
     bucket = store.buckets.get(b"0")

@@ -44,7 +44,9 @@ def scan(node):
         (delete(50), delete(51), True, True, False),
     ],
 )
-def test_an_element_goes_at_once_only_if_its_end_is_certain(value, field, has_peers, stays, is_scheduled):
+def test_element_is_removed_at_once_only_if_it_is_certainly_hidden(
+    value, field, has_peers, stays, is_scheduled
+):
     node = Replica(has_peers=has_peers)
     key = node.plant(value, fields=[field])
     scan(node)
@@ -108,7 +110,7 @@ def test_records_of_strongly_consistent_buckets_and_retired_spaces_are_not_prune
         ([head(10), head(20)], [string(30)], 99, 1),
     ],
 )
-def test_a_proven_tombstone_goes_unless_it_hides_elements(values, fields, proven, left):
+def test_proven_tombstone_is_purged_unless_it_hides_elements(values, fields, proven, left):
     node = Replica()
     node.plant(*values, fields=fields)
     node.store.proven = timestamp_at(proven)
@@ -143,7 +145,7 @@ def test_replicas_can_be_compared_by_age_alone():
         (total(10), [], EVERYTHING, True),
     ],
 )
-def test_an_empty_collection_goes_at_the_horizon_or_with_a_proof_on_a_single_node(
+def test_empty_collection_is_removed_at_the_horizon_or_by_a_proof_on_a_single_node(
     value, fields, horizon, stays
 ):
     node = Replica(horizon_ms=100)

@@ -106,7 +106,9 @@ def test_the_shortcut_takes_only_a_key_that_has_expired_by_its_only_head(values,
         ([head(20, 40, kind=0)._replace(actor=9999), string(20, 50)], 0, 0, [expired(20, 50)]),
     ],
 )
-def test_a_key_keeps_the_values_that_decide_its_kind_expiry_and_bottom(values, flushed_at, horizon, left):
+def test_key_keeps_the_values_that_decide_its_kind_expiry_and_clear_timestamp(
+    values, flushed_at, horizon, left
+):
     assert values_of(pruned(pruning.prune_key, values, flushed_at, horizon)) == (
         values if left == "all" else left
     )
@@ -119,7 +121,7 @@ def test_only_an_expiry_drops_the_vector_entries_of_a_counter():
         assert versions.context(left) == versions.context(set_of(end, *known))
 
 
-def test_a_fold_covers_the_totals_up_to_its_stamp_once():
+def test_fold_covers_the_totals_up_to_its_timestamp_once():
     totals = [total(10), total(FOLD_STEP), total(FOLD_STEP + 1)]
     assert values_of(pruned(pruning.prune_key, totals, 0, FOLD_STEP + TEN_DAYS, fold_horizon=0)) == totals
     fold, rest = values_of(pruned(pruning.prune_key, totals, 0, FOLD_STEP + TEN_DAYS))

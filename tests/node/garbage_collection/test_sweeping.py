@@ -1,4 +1,4 @@
-"""Tombstones and hidden elements go without the walk through all keys, and nothing else goes with them."""
+"""Sweeps remove tombstones and hidden elements without a full scan, and remove nothing else."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ FIELDS = [b"%d" % number for number in range(600)]
 
 
 class Replica:
-    """The data of a node in a cluster, with a collector that has done its first walk."""
+    """The store of a node in a cluster, with a collector that has finished its first scan."""
 
     def __init__(self, wall: HandClock | None = None, engine: Engine | None = None, actor: int = 11) -> None:
         self.wall = wall or HandClock()
@@ -97,14 +97,14 @@ class Replica:
 
 @pytest.fixture(params=["memory", "log"])
 def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Replica]:
-    made = Replica(engine=LogEngine.open(tmp_path) if request.param == "log" else None)
-    yield made
-    store, partitions = made.store, array("I", [0])
+    replica = Replica(engine=LogEngine.open(tmp_path) if request.param == "log" else None)
+    yield replica
+    store, partitions = replica.store, array("I", [0])
     assert store.trees.roots(3, partitions) == built_trees(store.engine, store).roots(3, partitions)
     store.engine.close()
 
 
-def test_tombstones_go_below_the_proven_stamp_only(node: Replica) -> None:
+def test_only_tombstones_below_the_proven_timestamp_are_purged(node: Replica) -> None:
     node.hset(b"live", b"late", *FIELDS)
     node.hdel(*FIELDS)
     put(node.store, b"early", None)
@@ -131,7 +131,7 @@ def test_a_restart_and_a_lost_proof_lose_no_work(node: Replica) -> None:
     assert not node.stored()
 
 
-def test_a_limiter_leaves_nothing_once_its_expiry_is_proven(node: Replica) -> None:
+def test_rate_limit_counter_leaves_nothing_once_its_expiry_is_proven(node: Replica) -> None:
     node.change(b"window", Record.add, amounts.UNIT)
     node.change(b"window", Record.expire, node.wall.now_ms + 500)
     node.prove()
@@ -146,7 +146,7 @@ def test_a_limiter_leaves_nothing_once_its_expiry_is_proven(node: Replica) -> No
 
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize(("end", "left"), [("expire", 0), ("delete", 0), ("overwrite", 1), ("renew", 2)])
-def test_hidden_elements_go_at_once(node: Replica, end: str, left: int, *, is_remote: bool) -> None:
+def test_hidden_elements_are_removed_at_once(node: Replica, end: str, left: int, *, is_remote: bool) -> None:
     node.hset(*FIELDS)
     node.load()
     writer = Replica(node.wall, actor=12) if is_remote else node
@@ -168,7 +168,8 @@ def test_hidden_elements_go_at_once(node: Replica, end: str, left: int, *, is_re
 
 @pytest.mark.parametrize("persists", [False, True])
 def test_a_backdated_write_counts_from_when_it_was_made(node: Replica, *, persists: bool) -> None:
-    """EXPIRE and PERSIST write under an old stamp. A replica that has missed them has the value before."""
+    """EXPIRE and PERSIST write under an old timestamp. A replica that has missed them has the earlier
+    value."""
     put(node.store, b"k", b"x")
     missed = node.stored()
     node.wall.now_ms += 600_000
@@ -185,7 +186,7 @@ def test_a_backdated_write_counts_from_when_it_was_made(node: Replica, *, persis
     assert len(node.stored()) == persists
 
 
-def test_a_refused_removal_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_removal_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(digests: Sequence[bytes]) -> int:
         raise StorageFull("no room")
 
@@ -214,7 +215,7 @@ def test_elements_that_arrive_after_their_delete_are_cleared_on_request(node: Re
     assert len(node.stored()) == 1
 
 
-def test_a_total_that_arrives_after_its_delete_goes_at_once(node: Replica) -> None:
+def test_total_that_arrives_after_its_delete_is_removed_at_once(node: Replica) -> None:
     other = Replica(node.wall, actor=12)
     other.change(b"n", Record.add, amounts.UNIT)
     node.settle()
@@ -230,7 +231,7 @@ def test_a_tombstone_stays_while_it_hides_a_sibling(node: Replica) -> None:
     node.prove()
     collect_garbage(node.collector)
     record = record_of(node.store, b"k")
-    assert (record.value, [one.payload for one in record.siblings()]) == (None, [b"older"])
+    assert (record.value, [sibling.payload for sibling in record.siblings()]) == (None, [b"older"])
 
 
 @pytest.mark.parametrize("age_ms", [0, 2 * HORIZON_MS])
@@ -245,12 +246,12 @@ def test_an_emptied_collection_shows_what_another_node_adds(node: Replica, age_m
     node.prove()
     collect_garbage(node.collector)
     other.hset(b"second")
-    node.take([one for one in other.stored() if one.name.endswith(b"second")])
+    node.take([entry for entry in other.stored() if entry.name.endswith(b"second")])
     assert node.fields() == {b"second"}
 
 
 @pytest.mark.parametrize("is_alone", [False, True])
-def test_an_emptied_collection_goes_at_the_horizon_or_on_a_node_alone(*, is_alone: bool) -> None:
+def test_emptied_collection_is_removed_at_the_horizon_or_on_a_single_node(*, is_alone: bool) -> None:
     node = Replica()
     node.hset(b"first")
     node.hdel(b"first")
@@ -261,7 +262,7 @@ def test_an_emptied_collection_goes_at_the_horizon_or_on_a_node_alone(*, is_alon
     assert not node.stored()
 
 
-def test_a_look_at_a_collection_reads_no_tombstones(tmp_path: Path) -> None:
+def test_reading_a_collection_skips_its_tombstones(tmp_path: Path) -> None:
     node = Replica(engine=LogEngine.open(tmp_path))
     past = [b"%d" % number for number in range(2500)]
     node.hset(b"live", *past)
@@ -273,17 +274,17 @@ def test_a_look_at_a_collection_reads_no_tombstones(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> None:
-    """Only changed records travel. A replica may learn of a proof late, and collect later still."""
-    draw, wall = random.Random(seed), HandClock()
+def test_replicas_that_collect_at_different_times_show_the_same_data(seed: int) -> None:
+    """Only changed records are replicated. A replica may learn of a proof late, and collect later still."""
+    rng, wall = random.Random(seed), HandClock()
     nodes = [Replica(wall, actor=actor) for actor in (11, 12)]
     fields: set[bytes] = set()
     total = proven = 0
     for _ in range(100):
-        node, other = draw.sample(nodes, 2)
+        node, other = rng.sample(nodes, 2)
         wall.now_ms += 10
-        before, field = node.stored(), draw.choice(FIELDS[:4])
-        match draw.choice(["add", "add", "remove", "delete", "expire", "prove", "collect", "collect"]):
+        before, field = node.stored(), rng.choice(FIELDS[:4])
+        match rng.choice(["add", "add", "remove", "delete", "expire", "prove", "collect", "collect"]):
             case "add":
                 node.hset(field)
                 node.change(b"n", Record.add, amounts.UNIT)
@@ -302,9 +303,9 @@ def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> 
                 fields, total = set(), 0
             case "prove":
                 since_ms = wall.now_ms
-                for one in nodes:
-                    while not one.collector.has_cleared(since_ms):
-                        one.settle()
+                for replica in nodes:
+                    while not replica.collector.has_cleared(since_ms):
+                        replica.settle()
                 proven, before = timestamp_at(since_ms), node.stored()
             case "collect":
                 node.store.proven = proven
@@ -313,5 +314,5 @@ def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> 
                 before = node.stored()
         other.take([entry for entry in node.stored() if entry not in before])
         wall.now_ms += 10
-        for one in nodes:
-            assert (one.fields(), record_of(one.store, b"n").integer_sum) == (fields, total)
+        for replica in nodes:
+            assert (replica.fields(), record_of(replica.store, b"n").integer_sum) == (fields, total)

@@ -11,7 +11,7 @@ from tests.node.cluster import BUCKET, core_cluster, payloads
 
 @pytest.mark.deep
 @in_virtual_time
-async def test_expired_values_leave_every_replica():
+async def test_expired_values_are_removed_from_every_replica():
     async with core_cluster(3) as cluster:
         node = cluster.node("n1")
         await node.put(b"kept", b"lasting", w=3)

@@ -26,7 +26,7 @@ MARKS = {
 
 
 class Node:
-    """Stands for all neighbours of the worker. A hand-over takes 100 ms, and removes its marks."""
+    """A fake for all dependencies of the worker. A hand-over takes 100 ms, and removes its marks."""
 
     def __init__(self, me, ready=NAMES):
         self.node, self.view, self.site_failover, self.on_stale = me, situation(me).view, self, Listeners()

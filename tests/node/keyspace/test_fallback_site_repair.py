@@ -1,4 +1,4 @@
-"""A stand-in counts as current only after a round of anti-entropy during which no node came or went."""
+"""A fallback site counts as current only after a round of anti-entropy in which no node went up or down."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.network import in_virtual_time, pass_ms
 
 
 class Node:
-    """Stands for takeover and anti-entropy. Each round takes a second, and ends as the script says."""
+    """A fake for takeover and anti-entropy. Each round takes a second, and ends as the script says."""
 
     def __init__(self, script):
         self.site_failover, self.on_change, self.script = self, Listeners(), script

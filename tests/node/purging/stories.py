@@ -1,4 +1,4 @@
-"""Whole clusters with quick proofs."""
+"""Helpers for scenarios on complete clusters with fast purge proofs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PEERS = {"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_
 
 @asynccontextmanager
 async def proving(count=3, *, exchange_interval_ms=400, hint_age_ms=HOUR_MS, **options):
-    """A cluster on logs, whose proofs take about a second."""
+    """A cluster on log engines, whose proofs take about a second."""
     peers = PEERS | {"hint_age_ms": hint_age_ms}
     with patch.object(leader, "PAUSE_S", 0.3):
         async with Cluster(
@@ -24,37 +24,37 @@ async def proving(count=3, *, exchange_interval_ms=400, hint_age_ms=HOUR_MS, **o
             yield cluster
 
 
-def collect(one):
-    for life in one.lives.values():
+def collect(cluster):
+    for life in cluster.lives.values():
         for _ in range(2):
             while life.node.collect():
                 pass
 
 
-async def forget(one, *, repairs=False):
-    """Wait for a proof of all that was written, and let all nodes collect."""
-    timestamp = max(life.clock.wall_ms() + 1 for life in one.lives.values()) << 16
+async def forget(cluster, *, repairs=False):
+    """Wait for a proof that covers all writes so far, and run garbage collection on all nodes."""
+    timestamp = max(life.clock.wall_ms() + 1 for life in cluster.lives.values()) << 16
     for _ in range(200):
-        if all(life.node.store.proven > timestamp for life in one.lives.values()):
-            collect(one)
+        if all(life.node.store.proven > timestamp for life in cluster.lives.values()):
+            collect(cluster)
             return
         if repairs:
-            await one.repair()
-        await one.pass_s(0.5)
-    raise AssertionError(f"no proof: {one.node('n1').proof_leader.waits}")
+            await cluster.repair()
+        await cluster.pass_s(0.5)
+    raise AssertionError(f"no proof: {cluster.node('n1').proof_leader.waits}")
 
 
-async def call(one, name, text):
-    return await one.connect(name).call(*text.encode().split())
+async def call(cluster, name, text):
+    return await cluster.connect(name).call(*text.encode().split())
 
 
-def holders(one, key):
-    return [name for name in one.lives if one.holds(name, key)]
+def holders(cluster, key):
+    return [name for name in cluster.lives if cluster.holds(name, key)]
 
 
 async def restore(cluster, disks, made_ms, cluster_id=None):
-    """Returns the number of records that were left out."""
+    """Restore a backup, and return the number of records that were skipped as outdated."""
     restoring = restoring_at(cluster, name := "n2" if "n2" in cluster.names else "n1")
     origin = cluster.node(name).identity.cluster_id if cluster_id is None else cluster_id, made_ms
-    told = [await restoring.merge(packet, *origin) for _, packet in merged_of(disks).packets()]
-    return sum(document.get("outdated", 0) for document in told)
+    reports = [await restoring.merge(packet, *origin) for _, packet in merged_of(disks).packets()]
+    return sum(document.get("outdated", 0) for document in reports)

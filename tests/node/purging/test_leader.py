@@ -71,7 +71,7 @@ def test_proofs_follow_each_other_with_a_pause_before_each_purge():
     assert Members().lead(3) == START + 2 * PROOF + PROOF[:-1]
 
 
-def test_a_proof_has_the_next_number_and_lies_behind_the_slowest_clock():
+def test_proof_has_the_next_number_and_a_timestamp_behind_the_slowest_clock():
     members = Members()
     members.lead(2)
     for node, state in members.states.items():

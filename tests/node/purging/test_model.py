@@ -1,11 +1,11 @@
-"""A model of the proof that a delete may be forgotten, checked in every order of events.
+"""A model of the proof that a tombstone may be purged, checked in every order of events.
 
 One key has a value at all of its replicas. Its delete has reached one replica, or only a fallback's hints.
 Copies travel as messages, which may be lost or become hints. Exchanges compare two replicas. Power may fail,
-and a replica may start on an old copy of its disk. The claim: no replica has the value once another one has
-forgotten the delete.
+and a replica may start on an old copy of its disk. The invariant: no replica has the value once another one
+has purged the tombstone.
 
-The model is simpler than the code: it has no clocks, no moves, and at most one copy under way.
+The model is simpler than the code: it has no clocks, no rebalancing, and at most one copy in flight.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class State(NamedTuple):
     stopped: frozenset = frozenset()
 
 
-def put(row, place, content):
-    return (*row[:place], content, *row[place + 1 :])
+def put(row, index, content):
+    return (*row[:index], content, *row[index + 1 :])
 
 
 def successors(state, steps, pairs, *, begins_anew, notices_old_copies):
@@ -44,22 +44,22 @@ def successors(state, steps, pairs, *, begins_anew, notices_old_copies):
         yield state._replace(copy=None)
         if receiver in live:
             yield state._replace(copy=None, memory=put(memory, receiver, max(content, memory[receiver])))
-    for one in live:
-        if not state.copy and memory[one]:
-            yield from (state._replace(copy=(memory[one], other)) for other in live if other != one)
-        yield restarted._replace(memory=put(memory, one, disk[one]))
+    for node in live:
+        if not state.copy and memory[node]:
+            yield from (state._replace(copy=(memory[node], other)) for other in live if other != node)
+        yield restarted._replace(memory=put(memory, node, disk[node]))
         if is_proven and notices_old_copies:
-            yield state._replace(stopped=state.stopped | {one})
+            yield state._replace(stopped=state.stopped | {node})
         else:
-            yield restarted._replace(memory=put(memory, one, VALUE), disk=put(disk, one, VALUE))
-        if is_proven and memory[one] == DELETE:
-            yield state._replace(memory=put(memory, one, NOTHING))
+            yield restarted._replace(memory=put(memory, node, VALUE), disk=put(disk, node, VALUE))
+        if is_proven and memory[node] == DELETE:
+            yield state._replace(memory=put(memory, node, NOTHING))
     step = None if is_proven else steps[state.step]
-    for one, other in pairs:
-        if one in live and other in live:
-            merged = max(memory[one], memory[other])
-            compared = state.compared | {(one, other)} if step == "compare" else state.compared
-            yield state._replace(memory=put(put(memory, one, merged), other, merged), compared=compared)
+    for node, other in pairs:
+        if node in live and other in live:
+            merged = max(memory[node], memory[other])
+            compared = state.compared | {(node, other)} if step == "compare" else state.compared
+            yield state._replace(memory=put(put(memory, node, merged), other, merged), compared=compared)
     if step == "record":
         yield state._replace(step=state.step + 1, disk=memory)
     elif (step == "drain" and not state.copy) or len(state.compared) == len(pairs):
@@ -67,15 +67,15 @@ def successors(state, steps, pairs, *, begins_anew, notices_old_copies):
 
 
 def outcomes(steps=STEPS, pairs=ONE_SITE, *, begins_anew=True, notices_old_copies=True):
-    """The sets of contents that the replicas have together, in all states that can be reached."""
+    """For each reachable state, the set of contents that its replicas hold."""
     values = (VALUE,) * (1 + max(map(max, pairs)))
-    left = [State(put(values, 0, DELETE), values, None), State(values, values, (DELETE, 0))]
-    seen = set(left)
-    while left:
+    frontier = [State(put(values, 0, DELETE), values, None), State(values, values, (DELETE, 0))]
+    seen = set(frontier)
+    while frontier:
         rules = {"begins_anew": begins_anew, "notices_old_copies": notices_old_copies}
-        news = set(successors(left.pop(), steps, pairs, **rules)) - seen
-        seen |= news
-        left += news
+        discovered = set(successors(frontier.pop(), steps, pairs, **rules)) - seen
+        seen |= discovered
+        frontier += discovered
     return {frozenset(state.memory) for state in seen}
 
 
@@ -84,15 +84,15 @@ def value_comes_back(found):
 
 
 @pytest.mark.parametrize(("pairs", "rounds"), [(ONE_SITE, 1), (TWO_SITES, 3)])
-def test_the_delete_is_forgotten_and_the_value_never_comes_back(pairs, rounds):
+def test_tombstone_is_purged_and_the_value_is_never_resurrected(pairs, rounds):
     found = outcomes(("drain", *["compare"] * rounds, "drain", "record"), pairs)
     assert {NOTHING} in found
     assert not value_comes_back(found)
 
 
-@pytest.mark.parametrize("place", range(len(STEPS)))
-def test_each_step_is_needed(place):
-    assert value_comes_back(outcomes(STEPS[:place] + STEPS[place + 1 :]))
+@pytest.mark.parametrize("omitted", range(len(STEPS)))
+def test_each_step_is_needed(omitted):
+    assert value_comes_back(outcomes(STEPS[:omitted] + STEPS[omitted + 1 :]))
 
 
 def test_two_rounds_are_too_few_for_two_sites():

@@ -1,4 +1,4 @@
-"""Whole nodes purge tombstones and hints while members are absent. Nothing comes back or is lost."""
+"""Complete nodes purge tombstones and hints while members are absent, and resurrect or lose nothing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.backup.stories import disk_of
 from tests.node.cluster import BUCKET, run
 from tests.node.purging.stories import call, forget, holders, proving, restore
 
-LIVES = [
+LIFECYCLES = [
     ("SET s@ 1", "DEL s@"),
     ("SET t@ 1 PX 50",),
     ("SET u@ 1", "PEXPIRE u@ 50"),
@@ -28,24 +28,26 @@ LIVES = [
 ]
 
 
-async def purge(one):
+async def purge(cluster):
     """Wait until a partial proof has covered all that was written."""
-    timestamp = max(life.clock.wall_ms() + 100 for life in one.lives.values()) << 16
-    stores = [life.node.store for life in one.lives.values()]
-    await one.wait_until(
-        lambda: all(it.census and it.census.proven > timestamp for it in stores), within_s=60
+    timestamp = max(life.clock.wall_ms() + 100 for life in cluster.lives.values()) << 16
+    stores = [life.node.store for life in cluster.lives.values()]
+    await cluster.wait_until(
+        lambda: all(store.census and store.census.proven > timestamp for store in stores), within_s=60
     )
-    await one.pass_s(2)
+    await cluster.pass_s(2)
 
 
-def stored_names(one):
-    engines = [engine for life in one.lives.values() for engine in (life.node.engine, life.node.hint_engine)]
+def stored_names(cluster):
+    engines = [
+        engine for life in cluster.lives.values() for engine in (life.node.engine, life.node.hint_engine)
+    ]
     return {entry.name for engine in engines for entry in entries_of(engine)}
 
 
 @pytest.mark.parametrize(("count", "zones"), [(3, ()), (5, ()), (6, ("a", "b", "c") * 2)])
 @pytest.mark.parametrize("hint_age_ms", [3_600_000, 1000])
-def test_records_that_come_and_go_during_an_outage_leave_nothing(count, zones, hint_age_ms):
+def test_records_created_and_removed_during_an_outage_leave_nothing(count, zones, hint_age_ms):
     async def scenario():
         async with proving(count, zones=zones, hint_age_ms=hint_age_ms) as cluster:
             for text in (
@@ -61,7 +63,7 @@ def test_records_that_come_and_go_during_an_outage_leave_nothing(count, zones, h
             await purge(cluster)
             await call(cluster, "n2", "SET new 1")
             before = stored_names(cluster)
-            for text in [text.replace("@", key) for key in "123456" for life in LIVES for text in life]:
+            for text in [text.replace("@", key) for key in "123456" for life in LIFECYCLES for text in life]:
                 assert not (await call(cluster, "n2", text)).startswith(b"-")
             for text in ("SET old 2", "DEL old"):
                 await call(cluster, "n2", text)
@@ -80,7 +82,7 @@ def test_records_that_come_and_go_during_an_outage_leave_nothing(count, zones, h
     run(scenario())
 
 
-def test_a_hint_that_has_missed_the_delete_goes_with_the_tombstone():
+def test_hint_that_has_missed_the_delete_is_purged_with_the_tombstone():
     async def scenario():
         async with proving(4) as cluster:
             (key,) = cluster.keys_of(["n1"])
@@ -121,7 +123,7 @@ def test_both_sides_of_a_partition_purge_and_keep_their_own_writes():
     run(scenario())
 
 
-def test_a_short_return_ends_the_census():
+def test_brief_return_of_the_absent_member_invalidates_the_census():
     async def scenario():
         async with proving() as cluster:
             cluster.crash("n3")
@@ -137,7 +139,7 @@ def test_a_short_return_ends_the_census():
     run(scenario())
 
 
-def test_a_session_takes_a_purge_before_the_last_census_for_no_stale_read():
+def test_session_does_not_mistake_a_purge_before_the_last_census_for_a_stale_read():
     async def scenario():
         async with proving() as cluster:
             cluster.crash("n3")
@@ -156,7 +158,7 @@ def test_a_session_takes_a_purge_before_the_last_census_for_no_stale_read():
 
 
 @pytest.mark.parametrize("disk", ["old", "old in isolation", "empty"])
-def test_copies_from_the_outage_bring_nothing_back(disk):
+def test_disk_copies_from_the_outage_resurrect_nothing(disk):
     async def scenario():
         async with proving() as cluster:
             cluster.crash("n3")

@@ -56,7 +56,7 @@ class World:
     def write(self, node, deletes=False):
         name = self.rng.choice(NAMES if deletes else ("string", "element"))
         reader = self.rng.choice(NODES) if name == "string" else node
-        own, seen = (self.data[one].get(name, Record()).values for one in (node, reader))
+        own, seen = (self.data[replica].get(name, Record()).values for replica in (node, reader))
         self.gone |= own | seen
         if name == "key":
             self.gone |= self.data[node].get("element", Record()).values
@@ -77,7 +77,7 @@ class World:
         self.sides[node] = self.rng.randrange(2)
         if self.without != "closed":
             self.censuses = {
-                group: one for group, one in self.censuses.items() if group == self.group(group[0])
+                group: census for group, census in self.censuses.items() if group == self.group(group[0])
             }
 
     def restart(self, node):
@@ -119,7 +119,9 @@ class World:
         for self.now in range(1, 24):
             self.rng.choices(steps, (3, 4, 3, 8, 1, 1))[0](self.rng.choice(NODES))
         oldest = 0 if self.without == "backups" else self.purged_at
-        restored = {name: one for name, one in self.backup.items() if max(one.values, default=0) > oldest}
+        restored = {
+            name: record for name, record in self.backup.items() if max(record.values, default=0) > oldest
+        }
         final = self.settle(NODES)
         for late in (*self.hints, restored):
             merge(final, late)
@@ -131,7 +133,7 @@ class World:
         return "purged" if self.purged_at else "kept"
 
 
-def test_nothing_comes_back_or_is_lost():
+def test_nothing_is_resurrected_or_lost():
     outcomes = Counter(World(seed, None).run() for seed in range(1500))
     assert outcomes.keys() == {"purged", "kept"}
     assert outcomes["purged"] > 500

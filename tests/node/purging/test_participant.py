@@ -38,7 +38,7 @@ def test_a_drain_needs_all_nodes_and_no_hints():
     assert (member.ask(ProofStep.DRAIN).waits, member.events) == ("", [("drain", "n2")])
 
 
-def test_a_former_replica_must_hand_its_keys_over():
+def test_former_replica_must_hand_off_its_keys():
     member = Member()
     assert not member.ask(ProofStep.GIVE_BACK).waits
     member.is_cleaned_up = False

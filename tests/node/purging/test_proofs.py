@@ -1,4 +1,4 @@
-"""Whole nodes forget deletes by proof, and nothing that was removed comes back."""
+"""Complete nodes purge tombstones by proof, and no deleted value is resurrected."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_delete_leaves_nothing_while_all_nodes_are_up(count, zones):
     run(scenario())
 
 
-def test_a_proof_is_made_while_clients_write_one_key_without_a_pause():
+def test_proof_completes_while_clients_write_one_key_continuously():
     async def scenario():
         async with proving() as cluster:
             # With equal delays a comparison would never overtake a write.
@@ -54,10 +54,10 @@ def test_no_delete_is_forgotten_before_a_comparison_on_request():
         async with proving(exchange_interval_ms=0) as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
             await forget(cluster, repairs=True)
-            hear = cluster.deafen("n3")
+            resume_merges = cluster.deafen("n3")
             assert await cluster.update("n1", b"k", lambda record: record.delete()) is None
             await cluster.pass_s(10)
-            hear()
+            resume_merges()
             collect(cluster)
             assert holders(cluster, b"k") == cluster.names
             await forget(cluster, repairs=True)
@@ -124,7 +124,7 @@ def test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted(is_accepted):
     run(scenario())
 
 
-def test_an_old_copy_gives_no_keys_back_after_a_move():
+def test_old_disk_copy_hands_off_no_keys_after_a_rebalancing():
     async def scenario():
         async with proving(4, spares=1) as cluster:
             keys = [b"key-%d" % number for number in range(20)]
@@ -190,7 +190,7 @@ def test_a_restore_brings_no_forgotten_delete_back():
 
 
 def test_a_restore_undoes_no_delete_that_a_single_node_made_after_a_restart():
-    """The node has a new actor, and forgets the clock entries of the old one at once."""
+    """The node has a new actor, and purges the vector clock entries of the old one at once."""
 
     async def scenario():
         async with Cluster(1, engine="log") as cluster:
@@ -210,7 +210,7 @@ def test_a_restore_undoes_no_delete_that_a_single_node_made_after_a_restart():
 
 @pytest.mark.parametrize("then", ["nothing", "restart", "leave"])
 def test_the_deletes_of_a_single_node_stay_final_after_the_cluster_has_grown(then):
-    """Neither a restore nor a session may take the purged versions for lost ones."""
+    """Neither a restore nor a session may mistake the purged versions for lost ones."""
 
     async def scenario():
         async with Cluster(4, engine="log", spares=3) as cluster:
@@ -284,7 +284,7 @@ def test_a_node_that_crashes_while_others_join_it_remembers_that_it_was_alone():
 
 
 @pytest.mark.parametrize("is_own", [True, False])
-def test_a_restore_brings_lost_records_and_those_of_other_clusters(is_own):
+def test_restore_brings_back_lost_records_and_those_of_other_clusters(is_own):
     async def scenario():
         async with proving() as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
@@ -340,11 +340,11 @@ def test_a_lost_segment_brings_no_deleted_value_back():
     lose_the_segment_of_a_purged_delete(removal_fails=False)
 
 
-def test_a_lost_segment_stays_in_doubt_until_its_deleted_values_are_removed():
+def test_lost_segment_stays_unverified_until_its_deleted_values_are_removed():
     lose_the_segment_of_a_purged_delete(removal_fails=True)
 
 
-def test_a_session_takes_a_forgotten_delete_for_no_stale_read():
+def test_session_does_not_mistake_a_purged_tombstone_for_a_stale_read():
     async def scenario():
         async with proving() as cluster:
             await call(cluster, "n1", "SET k 1")
@@ -359,7 +359,7 @@ def test_a_session_takes_a_forgotten_delete_for_no_stale_read():
     run(scenario())
 
 
-def test_the_floor_of_forgotten_deletes_hides_no_old_value_from_a_write():
+def test_purge_cutoff_in_a_context_hides_no_old_value_from_a_write():
     async def scenario():
         async with proving() as cluster:
             await call(cluster, "n1", "HSET h a 1")

@@ -18,7 +18,7 @@ from tests.node.purging.members import Member
 from tests.node.store import BUCKET, put
 
 
-class DoubtingEngine(FaultyMemory):
+class UnverifiedEngine(FaultyMemory):
     """Hides the values of keys named ``doubted`` until the loss is accepted."""
 
     is_accepted = False
@@ -35,9 +35,9 @@ class DoubtingEngine(FaultyMemory):
 
 
 @pytest.mark.parametrize("purge", ["none", "proof", "eviction", "horizon"])
-def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
+def test_unverified_records_from_before_a_purge_are_removed(purge, monkeypatch):
     monkeypatch.setattr(unverified_keys, "_PAGE_KEYS", 1)
-    member, rests = Member(DoubtingEngine()), []
+    member, rests = Member(UnverifiedEngine()), []
     store, actor = member.store, member.store.actor
     for key in (b"doubted-1", b"doubted-2", b"repaired"):
         put(store, key, key)
@@ -68,9 +68,9 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
         assert store.actor != actor
 
 
-def test_a_single_node_keeps_its_doubted_records():
+def test_single_node_keeps_its_unverified_records():
     """Its horizon lies in the future, but no other replica has the records."""
-    member = Member(DoubtingEngine())
+    member = Member(UnverifiedEngine())
     member.view.owners, store = lambda *_: ["n1"], member.store
     store.horizon = timestamp_at(2 * member.clock.wall_ms())
     put(store, b"doubted-1", b"only copy")
@@ -89,9 +89,9 @@ def test_a_single_node_keeps_its_doubted_records():
     assert versions.decode(entry.value)[1][0].payload == b"only copy"
 
 
-def test_no_record_is_removed_on_the_word_of_a_replica_that_has_not_answered():
+def test_no_record_is_removed_while_another_replica_has_not_answered():
     """That replica may have lost the record too, which makes this copy the last one."""
-    member = Member(DoubtingEngine())
+    member = Member(UnverifiedEngine())
     put(member.store, b"doubted-1", b"last copy")
     member.clock.pass_ms(1000)
     member.proofs.forgotten = Proof(1, timestamp_at(member.clock.wall_ms()))

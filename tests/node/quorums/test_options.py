@@ -1,4 +1,4 @@
-"""Request options: the same names, ranges and errors on every way in."""
+"""Request options: the same names, ranges and errors in every interface."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from sadik.errors import InvalidRequest
 from sadik.node.quorums.options import RequestOptions, parse_options
 
 
-def test_names_are_taken_in_any_case() -> None:
-    """RESP clients shout, HTTP clients do not."""
+def test_option_names_are_case_insensitive() -> None:
+    """RESP clients usually send upper case, and HTTP clients lower case."""
     assert parse_options([("R", "2"), ("timeout_MS", "50")]) == RequestOptions(r=2, timeout_ms=50)
 
 
@@ -29,19 +29,19 @@ def test_names_are_taken_in_any_case() -> None:
         ([("ttl_ms", "9" * 4000)], "positive whole number"),
     ],
 )
-def test_anything_else_is_refused_by_name(pairs: list[tuple[str, str]], message: str) -> None:
-    """A misspelt quorum must not become the default in silence."""
+def test_invalid_options_are_refused_with_a_reason(pairs: list[tuple[str, str]], message: str) -> None:
+    """A misspelt quorum must not silently fall back to the default."""
     with pytest.raises(InvalidRequest, match=message):
         parse_options(pairs)
 
 
-def test_the_greatest_time_that_the_refusal_names_is_taken() -> None:
+def test_maximum_ttl_that_the_error_names_is_accepted() -> None:
     with pytest.raises(InvalidRequest, match="out of range: expected 0 to") as refusal:
         RequestOptions(ttl_ms=1 << 63)
-    most = int(re.findall(r"\d+", str(refusal.value))[1])
-    assert RequestOptions(ttl_ms=most).ttl_ms == most
+    maximum = int(re.findall(r"\d+", str(refusal.value))[1])
+    assert RequestOptions(ttl_ms=maximum).ttl_ms == maximum
     with pytest.raises(InvalidRequest):
-        RequestOptions(ttl_ms=most + 1)
+        RequestOptions(ttl_ms=maximum + 1)
 
 
 def test_only_missing_quorums_are_inherited() -> None:

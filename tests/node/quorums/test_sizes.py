@@ -1,4 +1,4 @@
-"""Replies that a request waits for."""
+"""Quorum sizes: the number of replies that a request waits for."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.members.layouts import layout_of, nodes_of
         (BucketProperties(), None, 1, QuorumSizes(1, 1, 0, 0)),
         (BucketProperties(n=5), None, 5, QuorumSizes(3, 3, 0, 0)),
         (BucketProperties(r=1, w=3, pr=1, pw=2), None, 3, QuorumSizes(1, 3, 1, 2)),
-        # An option wins over the property, and zero is an answer.
+        # An option overrides the property.
         (
             BucketProperties(r=1, w=3, pr=1, pw=2),
             RequestOptions(r=3, w=1, pr=2, pw=1),
@@ -31,10 +31,10 @@ from tests.members.layouts import layout_of, nodes_of
         (BucketProperties(w=3, pw=3), None, 2, QuorumSizes(2, 2, 0, 2)),
     ],
 )
-def test_needs_come_from_request_bucket_and_cluster(
+def test_quorum_sizes_come_from_request_bucket_and_cluster(
     properties: BucketProperties, options: RequestOptions | None, n: int, needs: QuorumSizes
 ) -> None:
-    """Options over properties over the majority, never more than there are replicas."""
+    """Options override properties, which override the majority. No size exceeds the number of replicas."""
     assert quorum_sizes_of(properties, options, n) == needs
 
 
@@ -42,7 +42,7 @@ def test_needs_come_from_request_bucket_and_cluster(
     ("r", "w", "is_needed"),
     [(2, quorum.EACH, True), (3, quorum.EACH, False), (2, 3, True), (2, 2, False), (quorum.LOCAL, 4, True)],
 )
-def test_write_back_is_needed_if_reads_meet_all_writes_but_not_each_other(r, w, is_needed):
+def test_write_back_is_needed_if_reads_intersect_all_writes_but_not_each_other(r, w, is_needed):
     assert QuorumSizes(r, w, 0, 0).needs_write_back(4) == is_needed
 
 

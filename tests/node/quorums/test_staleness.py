@@ -1,4 +1,4 @@
-"""Predictions of staleness from measured times: by hand, and against a simulated cluster."""
+"""Staleness predictions from measured latencies, checked by calculation and against a simulated cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NONE = TimeHistogram([1.0], [0, 0])
 
 
 def about(seconds: float) -> TimeHistogram:
-    """Times just around this one."""
+    """A histogram of latencies within 1% of ``seconds``."""
     return TimeHistogram([0.99 * seconds, 1.01 * seconds], [0, 1, 0])
 
 
@@ -22,11 +22,12 @@ def predicted(
     read: TimeHistogram, write: TimeHistogram, disk: TimeHistogram, n: int = 3
 ) -> dict[tuple[int, int], QuorumPrediction]:
     found = predict({"read": read, "write": write, "disk": disk}, n, times_ms=(0, 4, 6))
-    return {(one.r, one.w): one for one in found}
+    return {(prediction.r, prediction.w): prediction for prediction in found}
 
 
 def test_the_coordinator_has_its_copy_at_once() -> None:
-    """Ways of 5 ms. A third of the reads come to the node that took the write, all others are too early."""
+    """One-way latency is 5 ms. A third of the reads reach the write's coordinator, and all others are too
+    early."""
     found = predicted(about(0.01), about(0.01), NONE)
     assert (found[1, 1].read_p999_ms, found[1, 1].write_p999_ms) == (0, 0)
     assert found[1, 1].fresh == pytest.approx([1 / 3, 1 / 3, 1], abs=0.002)
@@ -35,15 +36,15 @@ def test_the_coordinator_has_its_copy_at_once() -> None:
     assert found[2, 3].write_p999_ms == pytest.approx(10, rel=0.02)
 
 
-def test_a_disk_that_is_waited_for_gives_writes_time_to_spread() -> None:
-    """The own copy is acknowledged after 8 ms; by then the others have theirs."""
+def test_waiting_for_the_fsync_gives_writes_time_to_spread() -> None:
+    """The local write is acknowledged after 8 ms. By then the other replicas have it."""
     found = predicted(about(0.01), about(0.018), about(0.008))
     assert found[1, 1].write_p999_ms == pytest.approx(8, rel=0.02)
     assert found[1, 1].fresh[0] == 1
 
 
 def test_writes_that_queue_at_a_busy_replica_are_missed_longer() -> None:
-    """Reads take 2 ms there and back, writes 6 ms without a disk. So a write arrives after 5 ms."""
+    """Reads have a round trip of 2 ms, and writes of 6 ms without a disk. So a write arrives after 5 ms."""
     found = predicted(about(0.002), about(0.006), NONE)
     assert found[1, 1].fresh == pytest.approx([1 / 3, 1 / 3, 1], abs=0.002)
     assert found[1, 1].t_visibility_999_ms == pytest.approx(5, rel=0.02)
@@ -64,33 +65,35 @@ def test_the_last_hour_forgets_earlier_counts() -> None:
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 5])
-def test_quorums_that_meet_miss_nothing(n: int) -> None:
-    """Whatever the times."""
+def test_only_intersecting_quorums_predict_no_stale_reads(n: int) -> None:
+    """This holds whatever the latencies are."""
     times = TimeHistogram(REPLICA_SECONDS, [1] * (len(REPLICA_SECONDS) + 1))
-    for (r, w), one in predicted(times, times, NONE, n).items():
-        assert (one.fresh[0] == 1) == (r + w > n)
-        assert (one.t_visibility_999_ms == 0) == (r + w > n)
+    for (r, w), prediction in predicted(times, times, NONE, n).items():
+        assert (prediction.fresh[0] == 1) == (r + w > n)
+        assert (prediction.t_visibility_999_ms == 0) == (r + w > n)
 
 
-def test_a_cluster_misses_what_its_own_times_predict() -> None:
+def test_stale_read_share_of_a_cluster_matches_the_prediction_from_its_latencies() -> None:
     """Reads through every node in turn, each right after a write of the same key."""
 
     async def scenario(bed: Testbed) -> tuple[float, float]:
         await bed.set_properties(r=2, w=1)
-        told = Load()
-        writer, readers = bed.client(node=0), [bed.client(told, node=number) for number in range(3)]
+        load = Load()
+        writer, readers = bed.client(node=0), [bed.client(load, node=number) for number in range(3)]
         for number in range(900):
             await writer.set(b"%d" % number)
             await readers[number % 3].get(b"%d" % number)
             await bed.sleep(0.1)
-        taken = {}
+        latencies = {}
         for operation in ("read", "write", "disk"):
             every = [node.node.instruments.replicas.labels(operation).counts for node in bed.nodes]
-            taken[operation] = TimeHistogram(
+            latencies[operation] = TimeHistogram(
                 REPLICA_SECONDS, [sum(counts) for counts in zip(*every, strict=True)]
             )
-        (found,) = [one for one in predict(taken, 3) if (one.r, one.w) == (2, 1)]
-        return told.reads.stale_share, 1 - found.fresh[0]
+        (found,) = [
+            prediction for prediction in predict(latencies, 3) if (prediction.r, prediction.w) == (2, 1)
+        ]
+        return load.reads.stale_share, 1 - found.fresh[0]
 
     stale, expected = measure(
         scenario, steady(nodes=3, sync="never"), link=Exponential(5), client_link=Constant(0), seed=3

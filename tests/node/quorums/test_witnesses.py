@@ -75,7 +75,7 @@ def test_all_nodes_of_a_site_choose_one_witness_whatever_their_own_distances(see
 
 
 @SEEDS
-def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes(seed):
+def test_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_fallbacks(seed):
     rng = random.Random(seed)
     for _ in range(80):
         me, copies = rng.choice(NAMES), draw_copies(rng)
@@ -109,7 +109,7 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
 
 
 @SEEDS
-def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_compared_itself(seed):
+def test_fallback_site_reads_all_sites_until_it_has_run_anti_entropy(seed):
     rng = random.Random(seed)
     for _ in range(100):
         me, copies, has_run_anti_entropy = rng.choice(NAMES), draw_copies(rng), rng.random() < 0.5
@@ -118,8 +118,8 @@ def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_com
         up, order = {me, *rng.sample(NAMES, rng.randint(4, 10))}, draw_order(rng, me[0])
         view, modes = View(1, LAYOUT, me, up, order), {b"0": mode} if (mode := mode_of(bucket)) else {}
         responsive = frozenset({me, *rng.sample(sorted(up), len(up) - 1)})
-        choice = RoutingInputs(view, modes=modes, site_order=order)
-        serving = Routes(choice, responsive=responsive, has_run_anti_entropy=has_run_anti_entropy).serving(
+        inputs = RoutingInputs(view, modes=modes, site_order=order)
+        serving = Routes(inputs, responsive=responsive, has_run_anti_entropy=has_run_anti_entropy).serving(
             bucket
         )
         usual, needs_anti_entropy = serving.quorums[0], False
@@ -179,6 +179,6 @@ def test_some_primaries_may_be_a_quorum_if_any_of_the_others_can_be_the_witness(
 
 
 @pytest.mark.parametrize(("copies", "need"), [("a=4,b=2", 6), ("a=3,c=3", 5), ("a=5,c=3", 7)])
-def test_a_read_of_each_site_may_miss_fewer_replies_than_would_cost_any_site_its_majority(copies, need):
+def test_each_read_needs_enough_replies_to_guarantee_a_majority_in_every_site(copies, need):
     targets = View(1, LAYOUT, NAMES[0], NAMES).targets(copies)
     assert site_quorums.read_quorum(targets, 0, quorum.EACH, site_quorums.nearest_quorums(targets))[0] == need

@@ -1,4 +1,4 @@
-"""Changes of the layout in virtual time: data to move, a client that keeps writing, and checks."""
+"""Helpers for rebalancing scenarios in virtual time: test data, a client that keeps writing, and checks."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from sadik.node.rebalancing.copying import PartitionFetcher
 from tests.node.cluster import GET, SET, Cluster
 
 TWO = b"two"
-"""A bucket with two replicas: of three nodes each takes what the other two have."""
+"""A bucket with N=2. Each of three nodes can fetch the partitions that only the other two hold."""
 VERSION = 9
 KEYS = 1500
 
 
 class Takers:
-    """The copying parts of all nodes of a cluster, and what each node would take."""
+    """A ``PartitionFetcher`` for each node of a cluster, and the partitions that each would fetch."""
 
-    def __init__(self, made: Cluster) -> None:
-        self.cluster = made
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
         self.copies: dict[str, PartitionFetcher] = {}
         self.asked: list[tuple[str, CopyRequest]] = []
-        """Requests for pages: whom, and for what."""
-        for name in made.names:
+        """The page requests, each with the node that received it."""
+        for name in cluster.names:
             self.equip(name)
 
     def equip(self, name: str) -> None:
@@ -50,7 +50,7 @@ class Takers:
         )
 
     def sources(self, name: str) -> dict[int, Sequence[NodeId]]:
-        """Partitions of the bucket that a node is no replica of, with their replicas."""
+        """The partitions of the bucket of which a node is no replica, each with its replicas."""
         view = self.cluster.node(name).members.view
         found = {partition: view.preference(partition, 2) for partition in range(1 << view.partition_bits)}
         return {partition: nodes for partition, nodes in found.items() if NodeId(name) not in nodes}
@@ -62,7 +62,7 @@ class Takers:
         return await self.copies[name].fetch_partitions(version, 2, sources or self.sources(name), sites, {})
 
     async def bring_all(self, name: str) -> None:
-        """Until everything was compared with everybody."""
+        """Fetch repeatedly, until every partition has been compared with all of its sources."""
         for _ in range(20):
             if await self.fetch_partitions(name) == {
                 p: frozenset(nodes) for p, nodes in self.sources(name).items()
@@ -72,18 +72,20 @@ class Takers:
         raise AssertionError(f"never whole: {self.copies[name].statistics}")
 
 
-async def fill(made: Cluster, keys: range, size: int = 10) -> None:
-    node = made.node("n1")
+async def fill(cluster: Cluster, keys: range, size: int = 10) -> None:
+    node = cluster.node("n1")
     if TWO not in node.buckets.names():
         node.buckets.set_properties(TWO, BucketProperties(n=2, w=2))
-        await made.wait_until(lambda: len({life.node.buckets.digest() for life in made.lives.values()}) == 1)
+        await cluster.wait_until(
+            lambda: len({life.node.buckets.digest() for life in cluster.lives.values()}) == 1
+        )
     for at in range(0, len(keys), 500):
         operations = [(SET, b"%d" % key, b"%d" % key * size) for key in keys[at : at + 500]]
-        assert all(reply.ok for reply in await made.answer(made.submit("n1", operations, bucket=TWO)))
+        assert all(reply.ok for reply in await cluster.answer(cluster.submit("n1", operations, bucket=TWO)))
 
 
-def missing(made: Cluster, name: str, keys: range = range(KEYS)) -> int:
-    return sum(not made.values(name, b"%d" % key, TWO) for key in keys)
+def missing(cluster: Cluster, name: str, keys: range = range(KEYS)) -> int:
+    return sum(not cluster.values(name, b"%d" % key, TWO) for key in keys)
 
 
 def stored_digests(cluster: Cluster, name: str) -> set[bytes]:
@@ -96,17 +98,18 @@ def stored_digests(cluster: Cluster, name: str) -> set[bytes]:
 
 
 class Writer:
-    """A client that writes and reads without a pause, through one node after the other, until it is told.
+    """A client that writes and reads continuously, through each node in turn, until it is stopped.
 
     Attributes:
-        values: What was acknowledged last for each key. failed: Refused or unknown requests.
+        values: The last acknowledged value of each key.
+        failed: Writes that were refused or have an unknown outcome, and reads with a wrong result.
     """
 
     def __init__(self, cluster: Cluster, keys: int = 200) -> None:
         self.values: dict[bytes, bytes] = {}
         self.failed: list[str] = []
         self.done = False
-        self._one = cluster
+        self._cluster = cluster
         self._pause_s = 0.0
         self._keys = [b"w%d" % number for number in range(keys)]
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -114,19 +117,23 @@ class Writer:
     async def _run(self) -> None:
         turn = 0
         while not self.done:
-            entry = list(self._one.lives)[turn % len(self._one.lives)]
+            entry = list(self._cluster.lives)[turn % len(self._cluster.lives)]
             value = b"%d" % turn
             part = self._keys[turn % 5 :: 5]
-            replies = await self._one.answer(self._one.submit(entry, [(SET, key, value) for key in part]))
+            replies = await self._cluster.answer(
+                self._cluster.submit(entry, [(SET, key, value) for key in part])
+            )
             for key, reply in zip(part, replies, strict=True):
                 if reply.ok:
                     self.values[key] = value
                 else:
                     self.failed.append(f"SET {key!r} through {entry}: {reply}")
                     self.values.pop(key, None)
-            entry = list(self._one.lives)[(turn + 1) % len(self._one.lives)]
+            entry = list(self._cluster.lives)[(turn + 1) % len(self._cluster.lives)]
             asked = list(self.values.items())
-            replies = await self._one.answer(self._one.submit(entry, [(GET, key, b"") for key, _ in asked]))
+            replies = await self._cluster.answer(
+                self._cluster.submit(entry, [(GET, key, b"") for key, _ in asked])
+            )
             for (key, value), reply in zip(asked, replies, strict=True):
                 if reply.value != value:
                     self.failed.append(f"GET {key!r} through {entry}: {reply}, not {value!r}")
@@ -135,12 +142,12 @@ class Writer:
                 await asyncio.sleep(self._pause_s)
 
     async def see_the_end(self) -> None:
-        """Go on at a slower pace until all nodes have given back their old data, and stop."""
+        """Continue at a lower rate until all former replicas have handed off their data, and then stop."""
         self._pause_s = 0.02
-        await self._one.pass_s(1)
+        await self._cluster.pass_s(1)
         self._pause_s = 0.25
-        lives = self._one.lives.values()
-        await self._one.wait_until(
+        lives = self._cluster.lives.values()
+        await self._cluster.wait_until(
             lambda: all(life.node.rebalancing.is_over() for life in lives), within_s=15
         )
         await self.stop()
@@ -153,14 +160,14 @@ class Writer:
 async def change_layout(cluster: Cluster, *changes: dict[str, object], by: str = "n1") -> None:
     """Stage changes of the layout, and commit them."""
     operator = cluster.node(by).administration
-    for item in changes:
-        plan = await operator.stage(item)
+    for change in changes:
+        plan = await operator.stage(change)
     assert plan["refusal"] is None
     await operator.commit(plan["version"], force=False)
 
 
 def check_whole(cluster: Cluster, values: dict[bytes, bytes], n: int = 3) -> None:
-    """Every primary has the last value of each key, and nobody else has anything."""
+    """Check that every primary has the last value of each key, and that no other node has the key."""
     for key, value in values.items():
         primaries = cluster.preference(key)[:n]
         for name in cluster.lives:

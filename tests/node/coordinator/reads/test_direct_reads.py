@@ -13,19 +13,19 @@ from tests.node.cluster import Cluster, run
 KEYS = [b"key%d" % number for number in range(100)]
 
 
-async def fill(one, value, keys=KEYS):
-    await one.connect("n2").call(b"MSET", *(word for key in keys for word in (key, value)))
-    await one.pass_s(0.1)
+async def fill(cluster, value, keys=KEYS):
+    await cluster.connect("n2").call(b"MSET", *(word for key in keys for word in (key, value)))
+    await cluster.pass_s(0.1)
 
 
-def foreign_keys(one):
-    return [key for key in KEYS if "n1" not in one.preference(key)[:3]]
+def foreign_keys(cluster):
+    return [key for key in KEYS if "n1" not in cluster.preference(key)[:3]]
 
 
-def count_reads(one):
+def count_reads(cluster):
     """Returns a list that gets an item for each READS message."""
     messages = []
-    for life in one.lives.values():
+    for life in cluster.lives.values():
         differences = life.node.batches.quorums.differences
         differences.merge_reply = lambda *given, merge=differences.merge_reply: (
             messages.append(1) or merge(*given)
