@@ -55,7 +55,7 @@ async def send(caller: Caller, text: str, key: str, after_s: float = 0) -> list[
     return replies
 
 
-async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -> set[str]:
+async def outcomes(nodes: Nodes, before: str, first_text: str, second_text: str, read: str) -> set[str]:
     """Race two clients at different nodes many times, and return all values that any node reads
     afterwards."""
     rng, found = random.Random(1), set()
@@ -63,10 +63,11 @@ async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -
     for number in range(RACES):
         key, (first, second) = f"{{k{number}}}", rng.sample(callers, 2)
         await send(first, before, key)
-        watch, _, rest = one.rpartition("|")
+        watch, _, rest = first_text.rpartition("|")
         await send(first, watch, key)
         await asyncio.gather(
-            send(first, rest, key, rng.uniform(0, 0.005)), send(second, other, key, rng.uniform(0, 0.02))
+            send(first, rest, key, rng.uniform(0, 0.005)),
+            send(second, second_text, key, rng.uniform(0, 0.02)),
         )
         await nodes.pass_s(0.02)
         found |= {repr((await send(caller, read, key))[0]) for caller in callers}

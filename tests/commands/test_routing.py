@@ -68,16 +68,16 @@ def test_write_is_forwarded_as_a_whole_command_to_its_coordinator() -> None:
     """It carries its bucket and protocol version. Reads are not forwarded."""
 
     async def scenario(setup: Setup) -> None:
-        _, client, forwarded, near, remote, _ = setup
+        _, client, forwarded, local, remote, _ = setup
         client.send(
             command(b"HELLO", b"3")
             + command(b"SELECT", b"5")
             + command(b"GETSET", remote, b"value")
-            + command(b"SETRANGE", near, b"0", b"x")
+            + command(b"SETRANGE", local, b"0", b"x")
         )
         assert (await client.wait(4))[2:] == [b"_\r\n", REPLY_1]
         assert await client.call(b"GETRANGE", remote, b"0", b"2") == bulk(b"val")
-        assert await client.call(b"MGET", remote, near) == array([bulk(b"value"), bulk(b"x")])
+        assert await client.call(b"MGET", remote, local) == array([bulk(b"value"), bulk(b"x")])
         assert forwarded.sent == [("n2", b"5", 3, [b"GETSET", remote, b"value"], 4321)]
 
     run_scenario(scenario, b"5")
@@ -108,9 +108,9 @@ def test_forwarded_command_blocks_only_its_own_client() -> None:
     """All later replies to that client wait for the forwarded command's reply."""
 
     async def scenario(setup: Setup) -> None:
-        cluster, client, forwarded, near, remote, third = setup
+        cluster, client, forwarded, local, remote, third = setup
         forwarded.gate = asyncio.Event()
-        client.send(command(b"GETDEL", remote) + command(b"ECHO", b"x") + command(b"SET", near, b"1"))
+        client.send(command(b"GETDEL", remote) + command(b"ECHO", b"x") + command(b"SET", local, b"1"))
         await cluster.pass_s(0.1)
         assert client.replies() == []
         assert await cluster.connect("n1").call(b"GET", third) == NIL
@@ -190,12 +190,12 @@ def test_write_of_several_keys_is_split_by_coordinator() -> None:
     """Each node gets its keys in their order, repetitions included."""
 
     async def scenario(setup: Setup) -> None:
-        _, client, forwarded, near, remote, third = setup
-        words = [b"MSET", near, b"1", remote, b"2", third, b"3", remote, b"5", near, b"6"]
+        _, client, forwarded, local, remote, third = setup
+        words = [b"MSET", local, b"1", remote, b"2", third, b"3", remote, b"5", local, b"6"]
         assert await in_exec(client, *words) == OK
-        assert await client.call(b"MGET", near, remote, third) == array([bulk(b"6"), bulk(b"5"), bulk(b"3")])
+        assert await client.call(b"MGET", local, remote, third) == array([bulk(b"6"), bulk(b"5"), bulk(b"3")])
         forwarded.sent.clear()
-        assert await in_exec(client, b"UNLINK", near, remote, third, remote) == b":3\r\n"
+        assert await in_exec(client, b"UNLINK", local, remote, third, remote) == b":3\r\n"
         assert sorted((sent.node, sent.words) for sent in forwarded.sent) == [
             ("n2", [b"UNLINK", remote, remote]),
             ("n3", [b"UNLINK", third]),
@@ -208,7 +208,7 @@ def test_one_failed_part_fails_the_whole_command() -> None:
     """If other parts were applied, or may have been, the error says so."""
 
     async def scenario(setup: Setup) -> None:
-        _, client, forwarded, near, remote, third = setup
+        _, client, forwarded, local, remote, third = setup
         refused = Unavailable("no link; nothing was done")
         unknown = Unavailable("the link broke", maybe_applied=True)
         unknown_reply = b"-UNAVAILABLE the link broke; it may have been applied\r\n"
@@ -218,7 +218,7 @@ def test_one_failed_part_fails_the_whole_command() -> None:
         )
         forwarded.instead = {"n2": refused, "n3": unknown}
         assert await in_exec(client, b"DEL", remote, third) == unknown_reply
-        assert await in_exec(client, b"DEL", remote, third, near) == unknown_reply
+        assert await in_exec(client, b"DEL", remote, third, local) == unknown_reply
         forwarded.instead = {"n2": refused, "n3": refused}
         assert await in_exec(client, b"DEL", remote, third) == b"-UNAVAILABLE no link; nothing was done\r\n"
 
@@ -229,9 +229,9 @@ def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
     """The forwarded parts do not count as client commands."""
 
     async def scenario(setup: Setup) -> None:
-        cluster, client, _, near, remote, _ = setup
-        await client.call(b"MSET", near, b"v", remote, b"v")
-        assert await in_exec(client, b"DEL", near, remote) == b":2\r\n"
+        cluster, client, _, local, remote, _ = setup
+        await client.call(b"MSET", local, b"v", remote, b"v")
+        assert await in_exec(client, b"DEL", local, remote) == b":2\r\n"
         assert [life.server.instruments.command_stats["del"].calls for life in cluster.lives.values()] == [
             1,
             0,
@@ -245,12 +245,12 @@ def test_malformed_write_of_several_keys_is_not_forwarded() -> None:
     """Otherwise half of it would be applied."""
 
     async def scenario(setup: Setup) -> None:
-        _, client, forwarded, near, remote, _ = setup
-        reply = await client.call(b"MSET", near, b"1", remote)
+        _, client, forwarded, local, remote, _ = setup
+        reply = await client.call(b"MSET", local, b"1", remote)
         assert reply == b"-ERR wrong number of arguments for 'mset' command\r\n"
         assert (await client.call(b"DEL", remote, b"k" * 65536)).startswith(b"-ERR key must be")
         assert forwarded.sent == []
-        assert await client.call(b"GET", near) == NIL
+        assert await client.call(b"GET", local) == NIL
 
     run_scenario(scenario)
 
@@ -260,9 +260,9 @@ def test_command_runs_at_the_coordinator_of_its_destination(line: str) -> None:
     """That node reads the sources, whichever node coordinates them."""
 
     async def scenario(setup: Setup) -> None:
-        _, client, forwarded, near, remote, third = setup
+        _, client, forwarded, local, remote, third = setup
         await client.call(b"SET", third, b"v")
-        for source, destination in (third, near), (near, remote):
+        for source, destination in (third, local), (local, remote):
             words = line.encode().replace(b"SOURCE", source).replace(b"DESTINATION", destination).split()
             assert await client.call(*words) == REPLY_1
             assert await client.call(b"GET", destination) == bulk(b"v")
@@ -273,16 +273,16 @@ def test_command_runs_at_the_coordinator_of_its_destination(line: str) -> None:
 
 def test_rename_that_fails_half_way_leaves_both_keys_and_says_so() -> None:
     async def scenario(setup: Setup) -> None:
-        cluster, client, forwarded, near, remote, third = setup
+        cluster, client, forwarded, local, remote, third = setup
         await client.call(b"SET", remote, b"v")
         forwarded.instead = dict.fromkeys(("n2", "n3"), Unavailable("it is away"))
         fill_disk_after_one_commit(cluster.node("n1"))
-        reply = await client.call(b"RENAME", remote, near)
+        reply = await client.call(b"RENAME", remote, local)
         assert reply.startswith(b"-OOM the disk is full")
         assert b"may have been applied: the new key was written, and the old key may still exist" in reply
-        assert await client.call(b"MGET", remote, near) == b"*2\r\n" + bulk(b"v") * 2
-        assert await client.call(b"RENAME", near, third) == b"-UNAVAILABLE it is away\r\n"
-        assert await client.call(b"GET", near) == bulk(b"v")
+        assert await client.call(b"MGET", remote, local) == b"*2\r\n" + bulk(b"v") * 2
+        assert await client.call(b"RENAME", local, third) == b"-UNAVAILABLE it is away\r\n"
+        assert await client.call(b"GET", local) == bulk(b"v")
 
     run_scenario(scenario)
 
@@ -294,23 +294,23 @@ def test_exec_runs_in_order_across_nodes() -> None:
     """A forwarded command runs before later ones of the EXEC, and after earlier ones."""
 
     async def scenario(setup: Setup) -> None:
-        cluster, client, forwarded, near, remote, _ = setup
+        cluster, client, forwarded, local, remote, _ = setup
         forwarded.gate = asyncio.Event()
         client.send(
             command(b"MULTI")
-            + command(b"SET", near, b"1")
+            + command(b"SET", local, b"1")
             + command(b"DEL", remote)
-            + command(b"APPEND", near, b"2")
+            + command(b"APPEND", local, b"2")
             + command(b"SELECT", b"1")
-            + command(b"SETEX", near, b"100", b"x")
+            + command(b"SETEX", local, b"100", b"x")
             + command(b"SELECT", b"0")
             + command(b"DEL", remote)
             + command(b"SADIK.GET", b"none", b"R", b"9")
-            + command(b"GET", near)
+            + command(b"GET", local)
             + command(b"EXEC")
         )
         await cluster.pass_s(0.1)
-        assert (len(forwarded.sent), cluster.values("n1", near)) == (1, [b"1"])
+        assert (len(forwarded.sent), cluster.values("n1", local)) == (1, [b"1"])
         forwarded.gate.set()
         refusal, none = b"-ERR r=9 exceeds the bucket's replica count (3)\r\n", b":0\r\n"
         replies = [OK, none, b":2\r\n", OK, OK, OK, none, refusal, bulk(b"12")]

@@ -70,8 +70,8 @@ def test_close_delivers_buffered_bytes_despite_unread_input(
             peer.sendall(b"a sign of life")
             connections[0].close()
             peer.settimeout(20)
-            heard = await loop.run_in_executor(None, read_all, peer)
-            assert heard == payload
+            received = await loop.run_in_executor(None, read_all, peer)
+            assert received == payload
         server.close()
         await server.wait_closed()
 
@@ -115,10 +115,10 @@ def test_closing_a_connection_that_the_peer_has_reset_is_no_error(
 
 
 def read_all(peer: socket.socket) -> bytes:
-    heard = bytearray()
+    received = bytearray()
     while data := peer.recv(4096):
-        heard += data
-    return bytes(heard)
+        received += data
+    return bytes(received)
 
 
 def test_bytes_keep_their_order_when_the_socket_buffer_fills_up() -> None:

@@ -44,16 +44,16 @@ def test_ask_all_calls_all_nodes_concurrently_including_this_one() -> None:
 
     async def scenario() -> None:
         pair, loop = await linked(), asyncio.get_running_loop()
-        own, _ = (
+        local_endpoint, _ = (
             Endpoint(peers, Kind.COUNT, Number, Number, double, timeout_ms=2000) for peers in (pair.a, pair.b)
         )
         start_s = loop.time()
-        outcomes = await own.ask_all([B, GONE, A], Number(4))
+        outcomes = await local_endpoint.ask_all([B, GONE, A], Number(4))
         assert loop.time() - start_s == pytest.approx(1)
         assert list(replies_in(outcomes).items()) == [(B, Number(8)), (A, Number(8))]
         with pytest.raises(Unavailable, match="node gone cannot be reached"):
             all_replies(outcomes)
-        outcomes = await own.ask_each({A: Number(1), B: Number(-1)})
+        outcomes = await local_endpoint.ask_each({A: Number(1), B: Number(-1)})
         with pytest.raises(Unavailable, match="b: a sends a negative number"):
             all_replies(outcomes, lambda node, error: Unavailable(f"{node}: {error}"))
         await stop(pair)
@@ -78,9 +78,11 @@ def test_messages_are_plain_messagepack_and_none_is_an_empty_payload() -> None:
         assert received == [Number(7)]
 
         pair.b.serve(Kind.HISTORY, lambda sender, payload: received.append(payload) or b"\x91\xa1x")
-        own = Endpoint(pair.a, Kind.HISTORY, NoneType, Number, lambda sender, _: Number(0), timeout_ms=100)
+        local_endpoint = Endpoint(
+            pair.a, Kind.HISTORY, NoneType, Number, lambda sender, _: Number(0), timeout_ms=100
+        )
         with pytest.raises(ProtocolError, match="cannot decode Number"):
-            await own.call(B, None)
+            await local_endpoint.call(B, None)
         assert received[1:] == [b""]
         await stop(pair)
 
@@ -95,12 +97,12 @@ def test_only_a_slow_link_extends_the_timeout(round_trip_ms: int, round_trips: i
     async def scenario() -> None:
         pair, loop = await linked(round_trip_ms), asyncio.get_running_loop()
         pair.b.serve_later(Kind.COUNT, lambda sender, payload, answer: None)
-        own = Endpoint(
+        local_endpoint = Endpoint(
             pair.a, Kind.COUNT, NoneType, NoneType, lambda *_: None, timeout_ms=100, round_trips=round_trips
         )
         start_s = loop.time()
         with pytest.raises(Unavailable, match="did not answer within"):
-            await own.call(B, None)
+            await local_endpoint.call(B, None)
         assert 1000 * (loop.time() - start_s) == pytest.approx(limit_ms, abs=10)
         await stop(pair)
 

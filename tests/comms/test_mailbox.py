@@ -38,97 +38,97 @@ class Mailbox:
 
 
 def test_replies_to_all_kinds_share_one_frame_even_if_a_handler_fails(caplog) -> None:
-    post = Mailbox()
+    box = Mailbox()
 
     def answer(messages):
         for node, frame in messages:
-            assert post.outbox.send(node, 144, frame.request, (b"",))
+            assert box.outbox.send(node, 144, frame.request, (b"",))
 
-    post.handle(16, answer)
-    post.handle(17, lambda messages: 1 / 0)
-    post.handle(18, answer)
+    box.handle(16, answer)
+    box.handle(17, lambda messages: 1 / 0)
+    box.handle(18, answer)
     arrived = [frames.Frame(kind, number, b"") for number, kind in enumerate((18, 17, 16, 40, 16))]
-    post.delivery.inbox.put("b", DATA, arrived)
-    (deliver,) = post.soon
+    box.delivery.inbox.put("b", DATA, arrived)
+    (deliver,) = box.soon
     deliver()
-    assert post.frames() == [[2, 4, 0]]
-    assert post.singly == [("b", DATA, arrived[3])]
+    assert box.frames() == [[2, 4, 0]]
+    assert box.singly == [("b", DATA, arrived[3])]
     assert "the handler of messages of kind 17 failed" in caplog.text
 
 
 def test_a_flush_defers_its_messages_to_a_pending_delivery() -> None:
-    post = Mailbox()
-    post.handle(16, lambda messages: post.outbox.send("b", 144, 2, (b"",)))
-    post.delivery.inbox.put("b", DATA, [frames.Frame(16, 2, b"")])
-    post.outbox.hold()
-    post.outbox.send("b", 16, 1, (b"",))
-    post.outbox.flush()
-    assert post.frames() == []
-    post.delivery.deliver()
-    assert post.frames() == [[1, 2]]
+    box = Mailbox()
+    box.handle(16, lambda messages: box.outbox.send("b", 144, 2, (b"",)))
+    box.delivery.inbox.put("b", DATA, [frames.Frame(16, 2, b"")])
+    box.outbox.hold()
+    box.outbox.send("b", 16, 1, (b"",))
+    box.outbox.flush()
+    assert box.frames() == []
+    box.delivery.deliver()
+    assert box.frames() == [[1, 2]]
 
 
 def test_a_full_queue_refuses_messages() -> None:
-    post = Mailbox(queued=60)
-    assert not post.outbox.send("b", 16, 1, (bytes(41),))
-    assert post.outbox.send("b", 16, 2, (bytes(40),))
-    assert not post.outbox.send("nobody", 16, 3, (b"",))
-    assert post.link.counters.refused_full == 1
+    box = Mailbox(queued=60)
+    assert not box.outbox.send("b", 16, 1, (bytes(41),))
+    assert box.outbox.send("b", 16, 2, (bytes(40),))
+    assert not box.outbox.send("nobody", 16, 3, (b"",))
+    assert box.link.counters.refused_full == 1
 
 
 def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() -> None:
-    post = Mailbox()
+    box = Mailbox()
 
     def send(request):
-        post.outbox.hold()
-        post.outbox.send("b", 16, request, (b"",))
-        post.outbox.flush()
+        box.outbox.hold()
+        box.outbox.send("b", 16, request, (b"",))
+        box.outbox.flush()
 
-    post.soon.append(lambda: send(2))
-    post.outbox.postpone(post.soon.append)
+    box.soon.append(lambda: send(2))
+    box.outbox.postpone(box.soon.append)
     send(1)
     # A second postponement does not extend the wait, or steady input could delay messages forever.
-    post.soon.append(lambda: send(3))
-    post.outbox.postpone(post.soon.append)
-    assert post.frames() == []
-    for step in post.soon:
+    box.soon.append(lambda: send(3))
+    box.outbox.postpone(box.soon.append)
+    assert box.frames() == []
+    for step in box.soon:
         step()
-    assert post.frames() == [[1, 2], [3]]
+    assert box.frames() == [[1, 2], [3]]
 
 
 def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> None:
-    post, steps = Mailbox(), []
+    box, steps = Mailbox(), []
 
     def follow():
-        post.outbox.send("b", 17, 2, (b"",))
+        box.outbox.send("b", 17, 2, (b"",))
         raise ZeroDivisionError
 
     def answer(messages):
-        post.outbox.send("b", 144, 1, (b"",))
-        post.delivery.after_messages(follow)
+        box.outbox.send("b", 144, 1, (b"",))
+        box.delivery.after_messages(follow)
 
-    post.handle(16, answer)
+    box.handle(16, answer)
     for _ in range(100):
-        post.delivery.inbox.put("b", DATA, [frames.Frame(16, 1, b"")])
-        steps.append(len(post.soon))
-        while post.soon:
+        box.delivery.inbox.put("b", DATA, [frames.Frame(16, 1, b"")])
+        steps.append(len(box.soon))
+        while box.soon:
             with suppress(ZeroDivisionError):
-                post.soon.pop(0)()
-    assert post.frames() == [[1, 2]] * 100
+                box.soon.pop(0)()
+    assert box.frames() == [[1, 2]] * 100
     assert steps.count(0) == caplog.text.count("interrupted the handling") > 50
 
 
 def test_a_failure_among_lone_messages_drops_no_later_step() -> None:
-    post, done = Mailbox(), []
+    box, done = Mailbox(), []
 
     def answer(messages):
-        post.delivery.after_messages(lambda: 1 / 0)
-        post.delivery.after_messages(lambda: done.append(messages[0][1].request))
+        box.delivery.after_messages(lambda: 1 / 0)
+        box.delivery.after_messages(lambda: done.append(messages[0][1].request))
 
-    post.handle(16, answer)
+    box.handle(16, answer)
     for number in range(100):
-        post.delivery.inbox.put("b", DATA, [frames.Frame(16, number, b"")])
-        while post.soon:
+        box.delivery.inbox.put("b", DATA, [frames.Frame(16, number, b"")])
+        while box.soon:
             with suppress(ZeroDivisionError):
-                post.soon.pop(0)()
+                box.soon.pop(0)()
     assert done == list(range(100))

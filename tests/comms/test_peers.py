@@ -68,10 +68,10 @@ def test_requests_and_replies_of_one_turn_share_a_frame() -> None:
     """One turn handles input from both clients and nodes, and sends the resulting messages in one frame."""
 
     async def scenario(pair: PeerPair) -> None:
-        heard: list[int] = []
+        received: list[int] = []
         pair.b.on_batch(Kind.READS, lambda batch: pair.b.send(A, Kind.READS | REPLY, 1, (b"",)) and None)
         for kind in (Kind.READS | REPLY, Kind.SETS):
-            pair.a.on_batch(kind, lambda batch: heard.extend(frame.kind for _, frame in batch))
+            pair.a.on_batch(kind, lambda batch: received.extend(frame.kind for _, frame in batch))
         pair.send(Kind.READS, b"")
         await until(lambda: pair.b.inbox.awake)
         sent = pair.transports[1].statistics()[DATA].frames_out
@@ -79,8 +79,8 @@ def test_requests_and_replies_of_one_turn_share_a_frame() -> None:
         assert pair.b.send(A, Kind.SETS, 2, (b"",))
         pair.b.flush()
         assert pair.transports[1].statistics()[DATA].frames_out == sent
-        await until(lambda: len(heard) == 2)
-        assert heard == [Kind.SETS, Kind.READS | REPLY]
+        await until(lambda: len(received) == 2)
+        assert received == [Kind.SETS, Kind.READS | REPLY]
         assert pair.transports[1].statistics()[DATA].frames_out == sent + 1
 
     run(scenario)

@@ -18,7 +18,7 @@ class Pair(PeerPair):
 
     def __init__(self):
         super().__init__()
-        self.wanted, self.got, self.errors, self.outcomes = 0, [], [], []
+        self.wanted, self.numbers_received, self.errors, self.outcomes = 0, [], [], []
         Endpoint(self.b, Kind.FOLLOW, int, NoneType, self.take, timeout_ms=1000)
         self.standing = StandingRequest(
             self.a,
@@ -29,7 +29,7 @@ class Pair(PeerPair):
         )
 
     def take(self, sender, number):
-        self.got.append(number)
+        self.numbers_received.append(number)
         if self.errors:
             raise self.errors.pop(0)
 
@@ -66,14 +66,14 @@ def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
         assert pair.standing.is_announced
         pair.want(1, 2, 3, 3)
         await pair.standing.until_announced()
-        assert pair.got == [1, 3]
+        assert pair.numbers_received == [1, 3]
         await pair.relink()
         await pair.standing.until_announced()
-        assert pair.got == [1, 3, 3]
+        assert pair.numbers_received == [1, 3, 3]
         pair.want(0)
         await pair.standing.until_announced()
         await pair.relink()
-        await stays(lambda: pair.got == [1, 3, 3, 0])
+        await stays(lambda: pair.numbers_received == [1, 3, 3, 0])
 
     run_scenario(scenario)
 
@@ -99,8 +99,8 @@ def test_waiting_for_a_failing_node_ends_after_one_call_timeout():
         await pair.standing.until_announced()
         assert 0.99 < asyncio.get_running_loop().time() - began_s < 1.1
         pair.standing.stop()
-        calls = len(pair.got) + 1
-        await stays(lambda: len(pair.got) <= calls)
+        calls = len(pair.numbers_received) + 1
+        await stays(lambda: len(pair.numbers_received) <= calls)
 
     run_scenario(scenario)
 
@@ -111,10 +111,10 @@ def test_a_node_of_an_earlier_version_is_called_once_per_link():
         pair.want(1)
         await pair.standing.until_announced()
         pair.want(2)
-        await stays(lambda: pair.got == [1])
+        await stays(lambda: pair.numbers_received == [1])
         await pair.relink()
         await pair.standing.until_announced()
-        assert pair.got == [1, 2]
+        assert pair.numbers_received == [1, 2]
 
     run_scenario(scenario)
 
@@ -124,9 +124,9 @@ def test_reset_makes_the_next_refresh_resend_the_same_request():
         pair.want(1)
         await pair.standing.until_announced()
         pair.standing.reset(B)
-        await stays(lambda: pair.got == [1])
+        await stays(lambda: pair.numbers_received == [1])
         pair.want(1)
         await pair.standing.until_announced()
-        assert pair.got == [1, 1]
+        assert pair.numbers_received == [1, 1]
 
     run_scenario(scenario)

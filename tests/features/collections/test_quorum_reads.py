@@ -1,6 +1,4 @@
-"""Whole collections over replicas: what R of them know, whichever node is asked, and the repair of those that
-have missed something.
-"""
+"""Quorum reads of whole collections: any node returns what R replicas have, and repairs the stale ones."""
 
 from __future__ import annotations
 
@@ -26,7 +24,7 @@ async def command(cluster: Cluster, name: str, *arguments: bytes) -> bytes:
 async def members(
     cluster: Cluster, name: str, key: bytes, kind: int = typed.HASH, **options: Any
 ) -> dict | None:
-    """What a node says is in a collection."""
+    """The contents of a collection, as read through one node."""
     asked = cluster.members(name, key, kind, options=RequestOptions(**options))
     task = asyncio.ensure_future(asked)
     await cluster.wait_until(task.done)
@@ -38,14 +36,14 @@ def fields(first: int, stop: int, value: bytes = b"v") -> list[bytes]:
     return [part for number in range(first, stop) for part in (b"f%d" % number, value)]
 
 
-def test_every_node_knows_the_whole_collection():
+def test_every_node_reads_the_whole_collection():
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert await members(cluster, "n1", b"h") is None
             assert await command(cluster, "n1", b"HSET", b"h", *fields(0, 700)) == b":700\r\n"
             for name in cluster.names:
                 assert await members(cluster, name, b"h") == {b"f%d" % i: b"v" for i in range(700)}
-            # From here on it is in memory.
+            # From here on the collection is cached.
             await command(cluster, "n2", b"HSET", b"h", b"f1", b"new", b"more", b"1")
             await command(cluster, "n3", b"HDEL", b"h", b"f2")
             expected = {b"f%d" % i: b"v" for i in range(700) if i != 2} | {b"f1": b"new", b"more": b"1"}
@@ -82,12 +80,12 @@ def test_a_comparison_by_parts_waits_for_pr_primaries(r):
     run(scenario())
 
 
-def test_what_one_replica_has_missed_is_read_and_repaired():
+def test_elements_that_one_replica_has_missed_are_read_and_repaired():
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await command(cluster, "n1", b"HSET", b"h", *fields(0, 500))
             assert len(await members(cluster, "n3", b"h") or {}) == 500
-            # Behind its back, as after a write that never reached it.
+            # Remove the records directly, as if their writes had never arrived.
             node = cluster.node("n3")
             lost = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10_000) if b"f1" in entry.name]
             node.store.remove(lost)
@@ -122,7 +120,7 @@ def test_an_element_that_read_repair_cannot_store_is_read_but_not_cached(monkeyp
     run(scenario())
 
 
-def test_what_collection_takes_away_is_no_loss():
+def test_purging_a_tombstone_does_not_invalidate_the_cached_collection():
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             node, digest = cluster.node("n1"), cluster.digest(b"h")
@@ -132,13 +130,13 @@ def test_what_collection_takes_away_is_no_loss():
             node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 99) if b"f3" in entry.name]
             )
-            kept = node.collections.cache.get(digest)
+            cached = node.collections.cache.get(digest)
             assert len(await members(cluster, "n1", b"h") or {}) == 9
             # It was neither read again nor compared by parts.
-            assert kept is not None
-            assert kept is node.collections.cache.get(digest)
-            assert kept.collection.record is not None
-            assert kept.peers.incarnation
+            assert cached is not None
+            assert cached is node.collections.cache.get(digest)
+            assert cached.collection.record is not None
+            assert cached.peers.incarnation
 
     run(scenario())
 
@@ -174,7 +172,7 @@ def test_a_node_that_holds_no_replica_asks_those_that_do():
     run(scenario())
 
 
-def test_fallbacks_tell_what_they_keep():
+def test_fallbacks_return_the_elements_that_they_hold():
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             first, second, third, *others = cluster.preference(b"h")
@@ -191,7 +189,7 @@ def test_fallbacks_tell_what_they_keep():
     run(scenario())
 
 
-def test_refusals():
+def test_wrong_type_and_missed_quorum_fail_but_an_oversized_collection_is_read():
     async def scenario() -> None:
         async with Cluster(3, limits={"collections_bytes_max": 1 << 20}) as cluster:
             await command(cluster, "n1", b"SET", b"s", b"text")
@@ -201,7 +199,9 @@ def test_refusals():
                     await members(cluster, "n1", key, kind)
             for first in range(0, 1200, 100):
                 await command(cluster, "n1", b"HSET", b"big", *fields(first, first + 100, b"v" * 1000))
-            assert await members(cluster, "n1", b"big") == {b"f%d" % at: b"v" * 1000 for at in range(1200)}
+            assert await members(cluster, "n1", b"big") == {
+                b"f%d" % number: b"v" * 1000 for number in range(1200)
+            }
             assert cluster.node("n1").collections.cache.bytes_used < 1 << 20
             cluster.crash("n2")
             cluster.crash("n3")
@@ -215,18 +215,19 @@ def test_refusals():
 
 @pytest.mark.parametrize("seed", range(2))
 def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int):
-    """Each field has one writer that counts up or removes it. Reads go to any node, over a
-    network with all delays, of which one node is cut off now and then.
+    """Each field has one writer, which counts up or deletes it.
+
+    Reads go to any node. Messages have random delays, and now and then one node is cut off.
     """
 
     async def scenario() -> None:
         rng = random.Random(seed)
-        async with Cluster(3, seed=seed) as one:
-            await command(one, "n1", b"HSET", b"h", b"first", b"1")
-            await one.settle()
-            one.delay = lambda: rng.choice([0.0001, 0.001, 0.02])
-            # By field: numbers of the last write, of the last one acknowledged, and of those that failed,
-            # which may take effect whenever they will. Every fifth number of some fields is a remove.
+        async with Cluster(3, seed=seed) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", b"first", b"1")
+            await cluster.settle()
+            cluster.delay = lambda: rng.choice([0.0001, 0.001, 0.02])
+            # For each field: the number of the last write, of the last acknowledged one, and of the failed
+            # ones, which may take effect at any time. For some fields, every fifth write is a delete.
             begun, acknowledged = [0] * 12, [0] * 12
             unknown: list[set[int]] = [set() for _ in range(12)]
             ended = False
@@ -240,8 +241,9 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
                     words = [b"HSET", b"h", b"%d" % field, b"%d" % number]
                     if removes(field, number):
                         words = [b"HDEL", *words[1:3]]
-                    # At one node: two stamps of one millisecond would not tell which of two nodes was later.
-                    reply = await command(one, one.names[field % 3 - 1], *words)
+                    # Always at the same node: timestamps within one millisecond would not order the writes of
+                    # two nodes.
+                    reply = await command(cluster, cluster.names[field % 3 - 1], *words)
                     if reply.startswith(b"-"):
                         unknown[field].add(number)
                     else:
@@ -252,12 +254,12 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
             answered = 0
             for step in range(120):
                 if step % 60 == 30:
-                    one.cut(rng.choice(one.names))
+                    cluster.cut(rng.choice(cluster.names))
                 elif step % 60 == 45:
-                    one.network.heal()
-                before, name = list(acknowledged), rng.choice(one.names)
+                    cluster.network.heal()
+                before, name = list(acknowledged), rng.choice(cluster.names)
                 try:
-                    found = await members(one, name, b"h") or {}
+                    found = await members(cluster, name, b"h") or {}
                 except SadikError:
                     continue
                 answered += 1
@@ -267,7 +269,7 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
                     if shown:
                         assert shown in possible, (step, name, field, last, shown)
                     else:
-                        assert any(removes(field, one) or not one for one in possible), (
+                        assert any(removes(field, number) or not number for number in possible), (
                             step,
                             name,
                             field,
@@ -275,12 +277,12 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
                         )
                 await asyncio.sleep(rng.choice([0.0, 0.003]))
             ended = True
-            one.network.heal()
+            cluster.network.heal()
             await asyncio.gather(*tasks)
             assert answered > 60
             assert sum(acknowledged) > 100
-            one.delay = None
-            await one.settle()
+            cluster.delay = None
+            await cluster.settle()
 
     run(scenario())
 
@@ -298,7 +300,7 @@ def test_a_first_read_of_a_whole_collection_waits_for_no_more_than_r_replicas():
     run(scenario())
 
 
-def test_a_collection_that_replicas_agree_on_is_compared_once_a_read():
+def test_a_collection_that_replicas_agree_on_is_compared_once_per_read():
     async def scenario() -> None:
         async with Cluster(2) as cluster:
             await command(cluster, "n1", b"HSET", b"h", b"f", b"v")
@@ -312,15 +314,15 @@ def test_a_collection_that_replicas_agree_on_is_compared_once_a_read():
     run(scenario())
 
 
-def test_a_read_of_a_whole_collection_gives_a_primary_what_it_lacks():
+def test_a_read_of_a_whole_collection_repairs_a_stale_primary():
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await command(cluster, "n1", b"HSET", b"h", b"f", b"v")
             await cluster.wait_until(cluster.equal)
-            hear = cluster.deafen("n3")
+            undeafen = cluster.deafen("n3")
             await command(cluster, "n1", b"HSET", b"h", b"g", b"v")
             await cluster.pass_s(0.01)
-            hear()
+            undeafen()
             assert await members(cluster, "n1", b"h", r=3) == {b"f": b"v", b"g": b"v"}
             await cluster.pass_s(0.01)
             await cluster.isolate("n3")
@@ -346,13 +348,13 @@ WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n
         ("RENAME h other", b"+OK\r\n", b":0\r\n"),
     ],
 )
-def test_commands_on_a_key_whose_elements_are_elsewhere(words, reply, left):
+def test_commands_on_a_key_whose_elements_the_first_replica_lacks(words, reply, left):
     async def scenario():
         async with Cluster(5) as cluster:
             first, second, *_, last = cluster.preference(b"h")
             await cluster.connect(second).call(b"HSET", b"h", b"a", b"1", b"b", b"2")
             await cluster.wait_until(cluster.equal)
-            # Behind its back, as after writes that never reached it.
+            # Remove the records directly, as if their writes had never arrived.
             node = cluster.node(first)
             node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 9) if b"h\x02" in entry.name]
@@ -366,8 +368,8 @@ def test_commands_on_a_key_whose_elements_are_elsewhere(words, reply, left):
 
 
 @pytest.mark.parametrize("emptying", ["SREM s a b", "SPOP s 9", "SMOVE s t a|SMOVE s t b"])
-def test_a_collection_without_elements_exists_nowhere(emptying):
-    """And what begins in its place has no expiry."""
+def test_an_emptied_collection_exists_on_no_node(emptying):
+    """A new collection under the same key has no TTL."""
 
     async def scenario():
         async with Cluster(5) as cluster:
@@ -383,25 +385,25 @@ def test_a_collection_without_elements_exists_nowhere(emptying):
     run(scenario())
 
 
-def test_a_fallback_does_not_outrun_a_primary_that_is_up():
+def test_a_fast_fallback_does_not_replace_a_slow_live_primary_in_the_quorum():
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            behind, knowing, away = cluster.preference(b"h")[:3]
+            behind, current, away = cluster.preference(b"h")[:3]
             await command(cluster, behind, b"HSET", b"h", b"old", b"1")
             await cluster.settle()
             roll_back = cluster.snapshot(behind)
-            await command(cluster, knowing, b"HSET", b"h", b"new", b"2")
+            await command(cluster, current, b"HSET", b"h", b"new", b"2")
             await cluster.settle()
             await cluster.isolate(away)
             roll_back()
-            requests = cluster.node(knowing).collection_reader
-            here = requests._local_copy
+            reader = cluster.node(current).collection_reader
+            local_copy = reader._local_copy
 
             async def slowly(*arguments: Any) -> Any:
                 await cluster.pass_s(0.01)
-                return await here(*arguments)
+                return await local_copy(*arguments)
 
-            requests._local_copy = slowly
+            reader._local_copy = slowly
             assert await members(cluster, behind, b"h") == {b"old": b"1", b"new": b"2"}
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""A waiting client hears of an element, whichever nodes come and go."""
+"""A blocked client is woken by a new element, even if nodes fail."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.node.cluster import Cluster, run
 
 @pytest.mark.parametrize("dead", [1, 3])
 def test_a_client_is_served_when_the_primaries_of_its_key_have_died(dead):
-    """With all three primaries dead, stand-ins keep the list."""
+    """With all three primaries dead, fallbacks hold the list."""
 
     async def scenario():
         async with Cluster(6) as cluster:

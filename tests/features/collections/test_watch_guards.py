@@ -1,4 +1,4 @@
-"""The expiry of guards."""
+"""The expiry of guards, the short leases on watched keys during EXEC."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ from sadik.features.consistent.voting import (
 
 RULES = re.findall(r"^\[(.+)\]", __doc__, re.MULTILINE)
 NAMES, KEYS = "vwxyz", "ab"
-ROTTEN, EXPIRED = "rotten", ("expired", 0)
+CORRUPT, EXPIRED = "rotten", ("expired", 0)
 STEPS = 600
 FAULTS = ("elect", "lose", "cut", "crash", "jump", "move", "give_back", "plain", "rot", "wipe", "restore")
 MOMENTS = ("on_ask", "on_copy", "on_records", "on_join", "on_message", "on_compare", "on_confirm")
@@ -85,16 +85,16 @@ class State:
 
 
 @dataclass(eq=False)
-class Talk:
-    """An owner and one follower. Each of the two uses only its own fields."""
+class Session:
+    """The session between a leader and one follower. Each of the two uses only its own fields."""
 
     owner: str
     follower: str
-    # The owner's.
+    # The leader's fields.
     sent: int = 0
     incarnation: int = 0
     confirmed: int = 0
-    # The follower's.
+    # The follower's fields.
     taken: int = 0
     round: int = 0
     position: Position = NO_POSITION
@@ -120,7 +120,7 @@ class Election:
 @dataclass(eq=False)
 class Term:
     base: Position
-    own: Talk
+    own: Session
     talks: dict = field(default_factory=dict)
     round: int = 1
     voters_round: int = 1
@@ -129,7 +129,7 @@ class Term:
 
 
 class Node:
-    """A replica. Its ``role`` is a ``Term``, the ``Talk`` with its owner, an ``Election``, or None."""
+    """A replica. Its ``role`` is a ``Term``, the ``Session`` with its leader, an ``Election``, or None."""
 
     def __init__(self, world, name):
         self.world, self.lacks, self.name = world, world.lacks, name
@@ -163,26 +163,26 @@ class Node:
         self.state.records = {key: value for key, value in records.items() if value is not None}
 
     def read(self, key):
-        """A record. If it is unreadable, the replica doubts its copy and gives up its role."""
+        """Read a record. An unreadable one makes the replica mark its copy unverified and drop its role."""
         value = self.state.records.get(key)
-        if value is not ROTTEN:
+        if value is not CORRUPT:
             return value
         if self.lacks("unreadable"):
             return None
         self.state.condition, self.role = min(self.state.condition, UNVERIFIED), None
-        return ROTTEN
+        return CORRUPT
 
     # Elections.
 
     def promise(self, ballot):
         if ballot > self.state.promised:
             self.state.promised = ballot
-            if not (self.lacks("leave") and isinstance(self.role, Talk)):
+            if not (self.lacks("leave") and isinstance(self.role, Session)):
                 self.role = None
 
     def elect(self):
-        heard = self.world.nodes[self.world.rng.choice(NAMES)].disk.promised
-        self.promise(Ballot(max(heard, self.state.promised).number + 1, self.name, self.run))
+        seen_ballot = self.world.nodes[self.world.rng.choice(NAMES)].disk.promised
+        self.promise(Ballot(max(seen_ballot, self.state.promised).number + 1, self.name, self.run))
         self.role = Election(self.state.promised, {})
         self.sync()
         for name in NAMES:
@@ -202,10 +202,12 @@ class Node:
         if self.name not in copies:
             return
         if self.lacks("sound source"):
-            copies = {name: one._replace(condition=INTACT) for name, one in copies.items()}
+            copies = {name: replica_copy._replace(condition=INTACT) for name, replica_copy in copies.items()}
         source = voting.source_of(copies, self.name)
         if self.lacks("majority"):
-            source = next((name for name, one in copies.items() if one.condition == INTACT), None)
+            source = next(
+                (name for name, replica_copy in copies.items() if replica_copy.condition == INTACT), None
+            )
         if source:
             election.voters = copies[source].position.voters
         elif len(copies) == len(NAMES) and self.name in self.world.assigned:
@@ -227,8 +229,8 @@ class Node:
         return is_same and self.state.condition == INTACT
 
     def ask_source(self, election):
-        question = election, election.copies[election.source].position, self.copying.left[0]
-        self.send(election.source, "on_question", self.name, *question)
+        request = election, election.copies[election.source].position, self.copying.left[0]
+        self.send(election.source, "on_question", self.name, *request)
 
     def on_question(self, sender, election, position, key):
         state = self.state
@@ -236,7 +238,7 @@ class Node:
         is_intact = state.condition == INTACT or election.is_salvaged or self.lacks("sound source")
         if not is_intact or not (is_same or self.lacks("same source")):
             return
-        if (value := self.read(key)) is not ROTTEN:
+        if (value := self.read(key)) is not CORRUPT:
             self.send(sender, "on_records", election, value)
         elif election.is_salvaged:
             self.send(sender, "on_records", election, None)
@@ -267,7 +269,7 @@ class Node:
                 state.condition = min(state.condition, MIXED)
         return not copying.left
 
-    # The owner.
+    # The leader.
 
     def begin_term(self, election):
         state, base = self.state, election.copies[election.source].position
@@ -275,7 +277,7 @@ class Node:
         state.position, state.condition = Position(ballot, base.stamp + 1, election.voters), INTACT
         if election.is_salvaged:
             state.changed = state.position.stamp
-        self.role = Term(base, Talk(self.name, self.name))
+        self.role = Term(base, Session(self.name, self.name))
         self.send_durably(self.name, "on_confirm", self.role.own, 1, state.incarnation)
         for name in NAMES:
             if name != self.name and name in (*self.world.assigned, *voting.nodes_of(election.voters)):
@@ -283,12 +285,14 @@ class Node:
 
     def invite(self, name):
         term, state = self.role, self.state
-        talk = term.talks[name] = Talk(self.name, name)
-        self.send(name, "on_join", talk, state.promised, term.round, state.position, term.base, state.changed)
+        session = term.talks[name] = Session(self.name, name)
+        self.send(
+            name, "on_join", session, state.promised, term.round, state.position, term.base, state.changed
+        )
 
-    def tell(self, talk, *message):
-        talk.sent += 1
-        self.send(talk.follower, "on_message", talk, talk.sent, *message)
+    def tell(self, session, *message):
+        session.sent += 1
+        self.send(session.follower, "on_message", session, session.sent, *message)
 
     def send_round(self, changes, voters=None):
         term, state = self.role, self.state
@@ -299,14 +303,14 @@ class Node:
             self.store(changes)
             state.changed = state.position.stamp
         term.round += 1
-        for talk in term.talks.values():
-            self.tell(talk, "on_round", term.round, state.position, changes)
+        for session in term.talks.values():
+            self.tell(session, "on_round", term.round, state.position, changes)
         self.send_durably(self.name, "on_confirm", term.own, term.round, state.incarnation)
 
     def on_request(self, request, hops):
         if isinstance(self.role, Term) and self.role.confirmed:
             self.serve(request)
-        elif isinstance(self.role, Talk) and hops < 2:
+        elif isinstance(self.role, Session) and hops < 2:
             for _ in range(1 + self.lacks("pass once")):
                 self.send(self.role.owner, "on_request", request, hops + 1)
 
@@ -314,7 +318,7 @@ class Node:
         term, now, seen, changes = self.role, self.world.now + self.skew, {}, {}
         for key in request.keys:
             value = self.read(key) or ()
-            if value is ROTTEN:
+            if value is CORRUPT:
                 return
             if value and 0 < value[-1][1] <= now:
                 value += (EXPIRED,)
@@ -335,25 +339,27 @@ class Node:
     def agreed(self, number):
         """The replicas that have confirmed a round."""
         talks = self.role.own, *self.role.talks.values()
-        return [Voter(talk.follower, talk.incarnation) for talk in talks if talk.confirmed >= number]
+        return [
+            Voter(session.follower, session.incarnation) for session in talks if session.confirmed >= number
+        ]
 
-    def on_confirm(self, talk, number, incarnation):
+    def on_confirm(self, session, number, incarnation):
         term = self.role
-        if not isinstance(term, Term) or talk not in (term.own, *term.talks.values()):
+        if not isinstance(term, Term) or session not in (term.own, *term.talks.values()):
             return
-        talk.confirmed, talk.incarnation = max(talk.confirmed, number), incarnation
+        session.confirmed, session.incarnation = max(session.confirmed, number), incarnation
         while voting.is_majority(self.state.position.voters, self.agreed(term.confirmed + 1)):
             term.confirmed += 1
         while term.waiters and term.waiters[0][0] <= term.confirmed:
             self.world.on_answer(*term.waiters.popleft()[1:])
 
-    def on_compare(self, talk, key):
-        is_follower = isinstance(self.role, Term) and talk in self.role.talks.values()
-        if is_follower and (value := self.read(key)) is not ROTTEN:
-            self.tell(talk, "on_page", value)
+    def on_compare(self, session, key):
+        is_follower = isinstance(self.role, Term) and session in self.role.talks.values()
+        if is_follower and (value := self.read(key)) is not CORRUPT:
+            self.tell(session, "on_page", value)
 
     def tick(self):
-        """Invite a replica again, or take the next step towards the wanted voters."""
+        """Invite a replica again, or take the next step of a change of voters."""
         term, voters, world = self.role, self.state.position.voters, self.world
         name = world.rng.choice((*world.assigned, *voting.nodes_of(voters)))
         is_absent = name not in term.talks or (term.talks[name].confirmed < term.round and world.chance(0.2))
@@ -361,10 +367,10 @@ class Node:
             self.invite(name)
         if term.confirmed < term.voters_round:
             return
-        whole = self.agreed(1)
-        lives = dict(voters[-1]) | dict(whole)
-        wanted = tuple(Voter(name, lives.get(name, 0)) for name in world.assigned)
-        is_ready = {*wanted} <= {*voters[0], *whole} and voting.is_majority((wanted,), whole)
+        caught_up = self.agreed(1)
+        incarnations = dict(voters[-1]) | dict(caught_up)
+        wanted = tuple(Voter(name, incarnations.get(name, 0)) for name in world.assigned)
+        is_ready = {*wanted} <= {*voters[0], *caught_up} and voting.is_majority((wanted,), caught_up)
         if len(voters) > 1:
             self.send_round({}, voters[1:])
             world.counts["changes of voters"] += 1
@@ -376,47 +382,47 @@ class Node:
 
     # A follower.
 
-    def on_join(self, talk, ballot, number, position, base, changed):
+    def on_join(self, session, ballot, number, position, base, changed):
         if not self.is_strong or (ballot < self.state.promised and not self.lacks("promise")):
             return
         self.promise(ballot)
-        self.role, talk.round, talk.position = talk, number, position
+        self.role, session.round, session.position = session, number, position
         is_same = self.has_same(base, changed) or self.has_same(position, changed)
         self.copying = Copying([] if is_same else list(KEYS))
         if is_same:
             self.state.position = position
-        self.go_on(talk)
+        self.go_on(session)
 
-    def on_message(self, talk, number, kind, *message):
-        if self.role is talk and (number == talk.taken + 1 or self.lacks("order")):
-            talk.taken = number
-            getattr(self, kind)(talk, *message)
+    def on_message(self, session, number, kind, *message):
+        if self.role is session and (number == session.taken + 1 or self.lacks("order")):
+            session.taken = number
+            getattr(self, kind)(session, *message)
 
-    def on_round(self, talk, number, position, changes):
-        talk.round, talk.position = number, position
+    def on_round(self, session, number, position, changes):
+        session.round, session.position = number, position
         if not (left := self.copying.left):
             self.store(changes)
             self.state.position = position
             self.state.changed = position.stamp if changes else self.state.changed
         elif not self.lacks("hold"):
             self.copying.held |= {key: value for key, value in changes.items() if key not in left}
-        self.confirm(talk)
+        self.confirm(session)
 
-    def on_page(self, talk, value):
-        self.take_page(value, talk.position)
-        self.go_on(talk)
+    def on_page(self, session, value):
+        self.take_page(value, session.position)
+        self.go_on(session)
 
-    def go_on(self, talk):
+    def go_on(self, session):
         if self.copying.left:
-            self.send(talk.owner, "on_compare", talk, self.copying.left[0])
-        self.confirm(talk)
+            self.send(session.owner, "on_compare", session, self.copying.left[0])
+        self.confirm(session)
 
-    def confirm(self, talk):
+    def confirm(self, session):
         if not self.copying.left or self.lacks("whole"):
-            self.send_durably(talk.owner, "on_confirm", talk, talk.round, self.state.incarnation)
+            self.send_durably(session.owner, "on_confirm", session, session.round, self.state.incarnation)
 
     def give_back(self):
-        """Remove a copy that the layout wants elsewhere, by answers that may be old."""
+        """Remove a copy that the layout assigns elsewhere, based on replies that may be outdated."""
         state, wanted = self.state, self.world.assigned
         if self.role is not None or self.name in wanted or state.position == NO_POSITION:
             return
@@ -428,7 +434,7 @@ class Node:
 
 @dataclass
 class Request:
-    """``known`` has the writes that clients had heard of when the request began."""
+    """``known`` has the writes that clients had seen when the request began."""
 
     name: str
     keys: str
@@ -438,14 +444,14 @@ class Request:
 
 
 class World:
-    """One schedule. Each of ``FAULTS`` is a method, which gets the node that it strikes."""
+    """One schedule. Each name in ``FAULTS`` is a method, which takes the affected node."""
 
     def __init__(self, seed, without=""):
         rng = self.rng = random.Random(seed)
         self.lacks, self.number = without.__eq__, count(1).__next__
         self.now, self.counts, self.is_intact = 1000, Counter(), True
         self.known, self.stored = dict.fromkeys(KEYS, ()), {}
-        # The links on which messages are under way, and those that stand still.
+        # The links with messages in flight, and the links that are stalled.
         self.links, self.frozen = {}, set()
         self.nodes = {name: Node(self, name) for name in NAMES}
         self.assigned = sorted(rng.sample(NAMES, 3))
@@ -471,12 +477,12 @@ class World:
                 self.deliver(rng.choice(ready))
             elif (unsynced := [node for node in nodes if node.unsent]) and self.chance(0.6):
                 rng.choice(unsynced).sync()
-            elif not (owners := [node for node in nodes if isinstance(node.role, Term)]):
+            elif not (leaders := [node for node in nodes if isinstance(node.role, Term)]):
                 self.strike(nodes, 0.05 if ready else 1)
             elif self.chance(0.3):
-                rng.choice(owners).tick()
+                rng.choice(leaders).tick()
             else:
-                self.call(rng.choice(owners if self.chance(0.8) else nodes))
+                self.call(rng.choice(leaders if self.chance(0.8) else nodes))
                 self.strike(nodes, 0.02 if ready else 0.15)
         return self.counts
 
@@ -497,12 +503,12 @@ class World:
         ttl = self.rng.choice((0, 0, 30))
         node.on_request(Request(f"{keys}{self.number()}", keys, self.chance(0.6), ttl, {**self.known}), 0)
 
-    # The claims.
+    # The invariants.
 
     def on_stored(self, state):
-        if state.condition == INTACT and ROTTEN not in state.records.values():
+        if state.condition == INTACT and CORRUPT not in state.records.values():
             records = self.stored.setdefault(state.position, state.records)
-            assert records == state.records, f"two sound copies differ at {state.position[:2]}"
+            assert records == state.records, f"two intact copies differ at {state.position[:2]}"
 
     def on_answer(self, request, seen):
         self.counts["answers"] += 1
@@ -544,7 +550,7 @@ class World:
         self.frozen = {pair for pair in pairs if pair[0] != pair[1] and self.chance(0.9)}
 
     def crash(self, node):
-        """The power fails. Messages that have left may still arrive."""
+        """A power failure. Messages that were already sent may still arrive."""
         for name in NAMES:
             self.links.pop((name, node.name), None)
             if self.chance(0.5):
@@ -558,19 +564,19 @@ class World:
         self.assigned = sorted(self.rng.sample(NAMES, 3))
 
     def give_back(self, node):
-        for one in self.nodes.values():
-            if one.name not in self.assigned and self.chance(0.7):
-                one.role = None
-                one.give_back()
+        for replica in self.nodes.values():
+            if replica.name not in self.assigned and self.chance(0.7):
+                replica.role = None
+                replica.give_back()
 
     def plain(self, node):
-        """A write arrives from a node that has not heard of the switch."""
+        """An eventually consistent write arrives from a node that has not learnt of the conversion."""
         if not node.is_strong or self.lacks("switch"):
             node.store({self.rng.choice(KEYS): ((f"plain{self.number()}", 0),)})
             node.sync()
 
     def rot(self, node):
-        self.loser.store({self.rng.choice(KEYS): ROTTEN})
+        self.loser.store({self.rng.choice(KEYS): CORRUPT})
         self.loser.sync()
 
     def wipe(self, node):

@@ -1,4 +1,4 @@
-"""Clusters in virtual time whose database 0 is exact."""
+"""Clusters in virtual time whose database 0 is strongly consistent."""
 
 from __future__ import annotations
 
@@ -26,37 +26,39 @@ async def exact_cluster(count, n=3, **options):
         yield cluster
 
 
-def bucket_at(one, name):
-    return one.node(name).strong.buckets[BUCKET]
+def bucket_at(cluster, name):
+    return cluster.node(name).strong.buckets[BUCKET]
 
 
-def partition_of(one, key):
-    return next(iter(one.lives.values())).node.strong_records.partition_of(BUCKET, key)
+def partition_of(cluster, key):
+    return next(iter(cluster.lives.values())).node.strong_records.partition_of(BUCKET, key)
 
 
-def replicas_of(one, key):
-    """The replicas that a key should have, the usual owner first."""
-    return list(bucket_at(one, next(iter(one.lives))).assigned[partition_of(one, key)])
+def replicas_of(cluster, key):
+    """The replicas assigned to a key, with the preferred leader first."""
+    return list(bucket_at(cluster, next(iter(cluster.lives))).assigned[partition_of(cluster, key)])
 
 
-def owners_of(one, key):
-    partition = partition_of(one, key)
-    return [name for name in one.lives if isinstance(bucket_at(one, name).routes()[partition], Term)]
+def owners_of(cluster, key):
+    partition = partition_of(cluster, key)
+    return [name for name in cluster.lives if isinstance(bucket_at(cluster, name).routes()[partition], Term)]
 
 
-def term_of(one, key):
-    (owner,) = owners_of(one, key)
-    return bucket_at(one, owner).roles[partition_of(one, key)]
+def term_of(cluster, key):
+    (leader,) = owners_of(cluster, key)
+    return bucket_at(cluster, leader).roles[partition_of(cluster, key)]
 
 
-def is_at_rest(one, under_load=False):
-    """Whether all live replicas follow one owner, which is the first replica if that one lives."""
-    if not one.is_settled() or any(BUCKET not in one.node(name).strong.buckets for name in one.lives):
+def is_at_rest(cluster, under_load=False):
+    """Whether all live replicas follow one leader, which is the first replica if that is up."""
+    if not cluster.is_settled() or any(
+        BUCKET not in cluster.node(name).strong.buckets for name in cluster.lives
+    ):
         return False
-    buckets = {name: bucket_at(one, name) for name in one.lives}
+    buckets = {name: bucket_at(cluster, name) for name in cluster.lives}
     for partition, wanted in enumerate(next(iter(buckets.values())).assigned):
         live = [buckets[name] for name in wanted if name in buckets]
-        terms = [place for bucket in live if isinstance(place := bucket.routes()[partition], Term)]
+        terms = [route for bucket in live if isinstance(route := bucket.routes()[partition], Term)]
         if len(terms) != 1 or (wanted[0] in buckets and terms[0] not in buckets[wanted[0]].terms):
             return False
         voters = terms[0].cursor.voters
@@ -78,42 +80,45 @@ def is_at_rest(one, under_load=False):
     return True
 
 
-async def at_rest(one, within_s=40, under_load=False):
-    await one.wait_until(lambda: is_at_rest(one, under_load), "all replicas follow their owners", within_s)
+async def at_rest(cluster, within_s=40, under_load=False):
+    await cluster.wait_until(
+        lambda: is_at_rest(cluster, under_load), "all replicas follow their leaders", within_s
+    )
 
 
-async def call(one, name, *words):
+async def call(cluster, name, *words):
     """The reply to one command of a new client."""
-    return await one.connect(name).call(
+    return await cluster.connect(name).call(
         *(word if isinstance(word, bytes) else str(word).encode() for word in words)
     )
 
 
-async def until_served(one, name, *words, within_s=10):
-    """The first reply that is no refusal. The command must bear repetition."""
-    deadline = one.loop.time() + within_s
-    while (reply := await call(one, name, *words)).startswith(b"-UNAVAILABLE"):
-        assert one.loop.time() < deadline, reply
+async def until_served(cluster, name, *words, within_s=10):
+    """Retry until the reply is not UNAVAILABLE, and return it. The command must be safe to repeat."""
+    deadline = cluster.loop.time() + within_s
+    while (reply := await call(cluster, name, *words)).startswith(b"-UNAVAILABLE"):
+        assert cluster.loop.time() < deadline, reply
         await asyncio.sleep(0.02)
     return reply
 
 
 @asynccontextmanager
-async def counting(one, names, keys):
-    """Clients at some nodes increment keys meanwhile. Gives their errors, and checks their numbers."""
-    errors, numbers, unknown, going = [], {key: [] for key in keys}, Counter(), True
+async def counting(cluster, names, keys):
+    """Run clients that increment keys in the background. Yields their errors, and finally checks their
+    counts."""
+    errors, numbers, unknown, is_running = [], {key: [] for key in keys}, Counter(), True
 
     async def client(name):
         for key in cycle(keys):
             await asyncio.sleep(0.02)
-            if not going:
+            if not is_running:
                 return
-            if (life := one.lives.get(name)) is None:
+            if (life := cluster.lives.get(name)) is None:
                 continue
-            asked = asyncio.ensure_future(call(one, name, "INCR", key))
-            while not asked.done() and one.lives.get(name) is life:
-                await asyncio.wait([asked], timeout=0.01)
-            reply = UNKNOWN if asked.cancel() else asked.result()
+            request = asyncio.ensure_future(call(cluster, name, "INCR", key))
+            while not request.done() and cluster.lives.get(name) is life:
+                await asyncio.wait([request], timeout=0.01)
+            reply = UNKNOWN if request.cancel() else request.result()
             if reply.startswith(b":"):
                 numbers[key].append(int(reply[1:]))
             else:
@@ -121,20 +126,20 @@ async def counting(one, names, keys):
                 unknown[key] += UNKNOWN in reply
 
     clients = asyncio.gather(*map(client, names))
-    await one.pass_s(0.3)
+    await cluster.pass_s(0.3)
     yield errors
-    await one.pass_s(0.3)
-    going = False
+    await cluster.pass_s(0.3)
+    is_running = False
     await clients
-    for key, told in numbers.items():
-        last = int((await until_served(one, next(iter(one.lives)), "GET", key)).split()[1])
-        assert len(set(told)) == len(told) > 0
-        assert max(told) <= last <= len(told) + unknown[key]
+    for key, returned in numbers.items():
+        last = int((await until_served(cluster, next(iter(cluster.lives)), "GET", key)).split()[1])
+        assert len(set(returned)) == len(returned) > 0
+        assert max(returned) <= last <= len(returned) + unknown[key]
 
 
-def records_at(one, name):
+def records_at(cluster, name):
     """The version sets that a node stores of the bucket, by digest."""
-    node, found, after = one.node(name), {}, b""
+    node, found, after = cluster.node(name), {}, b""
     while page := node.engine.scan(after, EVERYTHING, 512):
         found |= {
             entry.digest: entry.value for entry in page if node.buckets.get(BUCKET).owns_space(entry.space)
@@ -143,14 +148,14 @@ def records_at(one, name):
     return found
 
 
-def accept_loss(one, name, is_given):
-    config = one.configs[name]
-    one.configs[name] = replace(config, storage=replace(config.storage, accept_loss=is_given))
+def accept_loss(cluster, name, is_given):
+    config = cluster.configs[name]
+    cluster.configs[name] = replace(config, storage=replace(config.storage, accept_loss=is_given))
 
 
-async def change_layout(one, *changes, by="n1"):
+async def change_layout(cluster, *changes, by="n1"):
     """Commit changes such as ``("leave", "n3")``."""
-    members = one.node(by).members
+    members = cluster.node(by).members
     for kind, name in changes:
         members.stage(LayoutChange(kind, name))
     await members.commit(members.plan(), force=True)

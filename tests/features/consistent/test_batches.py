@@ -1,4 +1,4 @@
-"""Batches with operations of exact buckets."""
+"""Batches with operations on strongly consistent buckets."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ def test_clients_at_all_nodes_get_each_number_once():
     run(scenario())
 
 
-def test_a_client_of_a_plain_bucket_does_not_wait_for_an_exact_one_in_its_batch():
+def test_an_eventually_consistent_write_does_not_wait_for_a_strong_one_in_its_batch():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, *followers = replicas_of(cluster, b"k")
-            await cluster.node(owner).bucket_changes.set_properties(b"p", BucketProperties(w=1))
-            cluster.cut(owner, *followers)
+            leader, *followers = replicas_of(cluster, b"k")
+            await cluster.node(leader).bucket_changes.set_properties(b"p", BucketProperties(w=1))
+            cluster.cut(leader, *followers)
             batch, request = columns.Batch(), Request(2)
             batch.append(SET, digest.address_name(BUCKET, b"k"), b"v")
             batch.append(SET, digest.address_name(b"p", b"k"), b"v")
-            cluster.node(owner).batches.submit(
+            cluster.node(leader).batches.submit(
                 batch, [1, 2], lambda batch, runs: request.take([1, 2], batch, runs)
             )
             await cluster.pass_s(0.02)
@@ -43,9 +43,9 @@ def test_a_client_of_a_plain_bucket_does_not_wait_for_an_exact_one_in_its_batch(
 def test_operations_wait_for_an_election_and_keep_their_order():
     async def scenario():
         async with exact_cluster(4) as cluster:
-            (owner,) = owners_of(cluster, b"k")
-            cluster.crash(owner)
-            await cluster.wait_until(lambda: not any(cluster.sees(name, owner) for name in cluster.lives))
+            (leader,) = owners_of(cluster, b"k")
+            cluster.crash(leader)
+            await cluster.wait_until(lambda: not any(cluster.sees(name, leader) for name in cluster.lives))
             for name in cluster.lives:
                 operations = [(SET, b"k", b"1"), (GET, b"k", b""), (SET, b"k", b"2"), (GET, b"k", b"")]
                 replies = await cluster.answer(cluster.submit(name, operations))

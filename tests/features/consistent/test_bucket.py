@@ -20,7 +20,7 @@ from tests.node.faults import SICK, fail_syncs, fail_writes, fill_disk
 
 
 @pytest.mark.parametrize("words", ["SET k v", "GET k", "INCRBYFLOAT k 1", "SMEMBERS k", "RPUSH k v"])
-def test_without_a_majority_a_request_is_refused_at_once_and_names_the_missing_nodes(words):
+def test_request_without_a_majority_is_refused_at_once_and_names_the_missing_nodes(words):
     async def scenario():
         async with exact_cluster(4) as cluster:
             first, second, third = replicas_of(cluster, b"k")
@@ -42,7 +42,7 @@ def test_without_a_majority_a_request_is_refused_at_once_and_names_the_missing_n
     run(scenario())
 
 
-def test_a_plain_bucket_does_not_notice_an_exact_one_without_a_majority():
+def test_an_eventually_consistent_bucket_works_while_a_strong_one_lacks_a_majority():
     async def scenario():
         async with exact_cluster(5) as cluster:
             for name in replicas_of(cluster, b"k")[1:]:
@@ -56,32 +56,32 @@ def test_a_plain_bucket_does_not_notice_an_exact_one_without_a_majority():
     run(scenario())
 
 
-def rot(one, name, needle):
-    disk = one.disks[name]
+def corrupt(cluster, name, needle):
+    disk = cluster.disks[name]
     (path,) = [path for path in disk.paths() if needle in disk.content(path)]
     disk.flip(path, disk.content(path).index(needle))
 
 
 @pytest.mark.parametrize("words", ["GET k", "STRLEN k"])
-def test_a_record_that_the_owner_cannot_read_comes_from_another_replica(words):
+def test_a_record_that_the_leader_cannot_read_comes_from_another_replica(words):
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            assert await call(cluster, owner, "SET", "k", "precious") == OK
+            leader = replicas_of(cluster, b"k")[0]
+            assert await call(cluster, leader, "SET", "k", "precious") == OK
             await at_rest(cluster)
-            rot(cluster, owner, b"precious")
-            digest = HashedKey.of(cluster.node(owner).buckets.get(BUCKET), b"k").digest
-            assert records_at(cluster, owner)[digest] is None
-            assert await call(cluster, owner, *words.split()) in (bulk(b"precious"), b":8\r\n")
+            corrupt(cluster, leader, b"precious")
+            digest = HashedKey.of(cluster.node(leader).buckets.get(BUCKET), b"k").digest
+            assert records_at(cluster, leader)[digest] is None
+            assert await call(cluster, leader, *words.split()) in (bulk(b"precious"), b":8\r\n")
             await at_rest(cluster)
-            assert b"precious" in records_at(cluster, owner)[digest]
-            assert not cluster.node(owner).strong.counts.salvaged
+            assert b"precious" in records_at(cluster, leader)[digest]
+            assert not cluster.node(leader).strong.counts.salvaged
 
     run(scenario())
 
 
 @pytest.mark.parametrize("fault", [fill_disk, fail_writes, fail_syncs])
-def test_an_owner_whose_disk_fails_hands_its_partitions_over(fault):
+def test_a_leader_whose_disk_fails_hands_its_partitions_over(fault):
     async def scenario():
         async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             fault(cluster)

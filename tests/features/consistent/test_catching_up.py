@@ -1,6 +1,7 @@
-"""A replica is away while the others do one kind of thing. It then copies with pages of a few records.
+"""A replica misses one kind of change, and then catches up with pages of a few records.
 
-One kind of change makes one side's records much denser than the other's, so either page may be the shorter.
+A single kind of change makes one side's records much denser than the other's, so either side's page may be
+the shorter one.
 """
 
 from __future__ import annotations
@@ -58,11 +59,11 @@ def delete_fields(rng):
 KINDS = {kind.__name__: kind for kind in (add, replace, delete, expire, flush, add_fields, delete_fields)}
 
 
-async def contents(one, name):
+async def contents(cluster, name):
     keys = [key_of(number) for number in range(4 * KEYS)]
     fields = range(4 * KEYS)
-    return await until_served(one, name, "MGET", *keys), await until_served(
-        one, name, "HMGET", "{k}hash", *fields
+    return await until_served(cluster, name, "MGET", *keys), await until_served(
+        cluster, name, "HMGET", "{k}hash", *fields
     )
 
 
@@ -72,37 +73,37 @@ async def contents(one, name):
 )
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed, monkeypatch):
-    """With an odd seed the owner dies, so the replica copies as a candidate."""
+    """With an odd seed the leader dies, so the replica catches up as a candidate."""
     rng = random.Random(f"{kind} {seed}")
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", rng.randint(2, 5))
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", rng.choice((0, 300, 1 << 20)))
 
     async def scenario():
         async with exact_cluster(3, partitions=4, seed=seed) as cluster:
-            owner, away, third = replicas_of(cluster, b"k")
+            leader, away, third = replicas_of(cluster, b"k")
             await until_served(
-                cluster, owner, "MSET", *(it for key in range(KEYS) for it in (key_of(key), "old"))
+                cluster, leader, "MSET", *(word for key in range(KEYS) for word in (key_of(key), "old"))
             )
             await until_served(
-                cluster, owner, "HSET", "{k}hash", *(it for key in range(KEYS) for it in (key, "old"))
+                cluster, leader, "HSET", "{k}hash", *(word for key in range(KEYS) for word in (key, "old"))
             )
             await at_rest(cluster)
             before = records_at(cluster, away)
             await cluster.isolate(away)
-            await contents(cluster, owner)
+            await contents(cluster, leader)
             for words in KINDS[kind](rng):
-                assert not (await until_served(cluster, owner, *words)).startswith(b"-")
+                assert not (await until_served(cluster, leader, *words)).startswith(b"-")
             await cluster.pass_s(0.01)
-            expected = await contents(cluster, owner)
-            # The owners remove the records that no request can see: first elements, and then their keys.
-            for name in (owner, third) * 2:
+            expected = await contents(cluster, leader)
+            # The leaders remove the records that no request can see: first elements, and then their keys.
+            for name in (leader, third) * 2:
                 while cluster.node(name).collect():
                     pass
-            await contents(cluster, owner)
+            await contents(cluster, leader)
             records = records_at(cluster, third)
             assert records != before
             if seed % 2:
-                cluster.crash(owner)
+                cluster.crash(leader)
             await cluster.heal()
             await at_rest(cluster)
             assert await contents(cluster, away) == expected

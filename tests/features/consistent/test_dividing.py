@@ -1,4 +1,4 @@
-"""A partition with a long copy holds up no other partition."""
+"""A partition with a long state transfer delays no other partition."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.features.consistent.stories import (
 from tests.node.cluster import run
 
 FIELDS = 600
-"""Their copy takes 300 pages, and three seconds."""
+"""Copying this many fields takes 300 pages, and three seconds."""
 DELAY_S = 0.005
 
 
@@ -31,51 +31,51 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 2)
 
 
-def keys_of_one_term(one):
+def keys_of_one_term(cluster):
     """One key in each partition that has the same first replica and the same set, by partition."""
-    first, *_ = replicas = replicas_of(one, b"0")
+    first, *_ = replicas = replicas_of(cluster, b"0")
     keys = (b"%d" % number for number in range(300))
     found = {
-        partition_of(one, key): key
+        partition_of(cluster, key): key
         for key in keys
-        if replicas_of(one, key)[0] == first and {*replicas_of(one, key)} == {*replicas}
+        if replicas_of(cluster, key)[0] == first and {*replicas_of(cluster, key)} == {*replicas}
     }
     assert len(found) > 3
     return [found[partition] for partition in sorted(found)]
 
 
-async def fall_behind(one, name, large, others):
+async def fall_behind(cluster, name, large, others):
     """A replica misses one write to a large hash, and one write in other partitions."""
-    owner = replicas_of(one, large)[0]
-    await call(one, owner, "HSET", large, *(word for field in range(FIELDS) for word in (field, 1)))
-    await at_rest(one)
-    await one.isolate(name)
-    assert await until_served(one, owner, "HSET", large, "missed", 1) == b":1\r\n"
+    leader = replicas_of(cluster, large)[0]
+    await call(cluster, leader, "HSET", large, *(word for field in range(FIELDS) for word in (field, 1)))
+    await at_rest(cluster)
+    await cluster.isolate(name)
+    assert await until_served(cluster, leader, "HSET", large, "missed", 1) == b":1\r\n"
     for key in others:
-        assert await call(one, owner, "SET", key, "missed") == OK
-    one.delay = lambda: DELAY_S
+        assert await call(cluster, leader, "SET", key, "missed") == OK
+    cluster.delay = lambda: DELAY_S
 
 
-async def check_only_the_large_one_waits(one, name, large, others):
-    began = one.loop.time()
+async def check_only_the_large_one_waits(cluster, name, large, others):
+    began = cluster.loop.time()
     for key in others:
-        assert await until_served(one, name, "SET", b"{%b}lock" % key, "mine") == OK
-    assert one.loop.time() - began < 1.2
-    assert await until_served(one, name, "HLEN", large) == b":%d\r\n" % (FIELDS + 1)
-    assert one.loop.time() - began > 2
+        assert await until_served(cluster, name, "SET", b"{%b}lock" % key, "mine") == OK
+    assert cluster.loop.time() - began < 1.2
+    assert await until_served(cluster, name, "HLEN", large) == b":%d\r\n" % (FIELDS + 1)
+    assert cluster.loop.time() - began > 2
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("behind", ["candidate", "follower"])
-@pytest.mark.parametrize("place", [0, 2, -1])
-def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):
+@pytest.mark.parametrize("index", [0, 2, -1])
+def test_only_the_large_partition_waits_after_its_leader_has_died(behind, index):
     async def scenario():
         async with exact_cluster(3) as cluster:
             keys = keys_of_one_term(cluster)
-            large = keys.pop(place)
-            owner, second, third = replicas_of(cluster, large)
+            large = keys.pop(index)
+            leader, second, third = replicas_of(cluster, large)
             await fall_behind(cluster, second if behind == "candidate" else third, large, keys[1:])
-            cluster.crash(owner)
+            cluster.crash(leader)
             await cluster.heal()
             await check_only_the_large_one_waits(cluster, second, large, keys)
             for key in keys[1:]:
@@ -91,24 +91,24 @@ def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):
 
 
 def test_only_the_large_partition_waits_if_the_follower_that_has_it_dies():
-    """A write to the large partition that is under way waits for the copy, because only the owner has it."""
+    """A write in flight to the large partition waits for the copy, because only the leader has it."""
 
     async def scenario():
         async with exact_cluster(3, limits={"request_timeout_ms": 8000}) as cluster:
             keys = keys_of_one_term(cluster)
             large = keys.pop(1)
-            owner, second, third = replicas_of(cluster, large)
+            leader, second, third = replicas_of(cluster, large)
             await fall_behind(cluster, third, large, [])
             await cluster.heal()
             partition, follower = partition_of(cluster, large), bucket_at(cluster, third)
             await cluster.wait_until(lambda: isinstance(follower.roles[partition], Following))
             cluster.cut(second)
-            write = asyncio.ensure_future(call(cluster, owner, "HSET", large, "missed", 2))
+            write = asyncio.ensure_future(call(cluster, leader, "HSET", large, "missed", 2))
             await cluster.pass_s(0.05)
             cluster.crash(second)
-            waits = asyncio.ensure_future(check_only_the_large_one_waits(cluster, owner, large, keys))
+            waits = asyncio.ensure_future(check_only_the_large_one_waits(cluster, leader, large, keys))
             assert await write == b":0\r\n"
-            assert records_at(cluster, owner) == records_at(cluster, third)
+            assert records_at(cluster, leader) == records_at(cluster, third)
             await waits
 
     run(scenario())

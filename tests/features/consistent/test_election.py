@@ -1,4 +1,4 @@
-"""New owners: when there is one, and from which copy it goes on."""
+"""Leader election: when a partition gets a new leader, and from which copy it continues."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ from tests.features.consistent.stories import (
 from tests.node.cluster import run
 
 
-async def write_without(one, absent, value):
+async def write_without(cluster, absent, value):
     """Write k while one replica is cut off."""
-    await one.isolate(absent)
-    assert await until_served(one, replicas_of(one, b"k")[0], "SET", "k", value) == OK
+    await cluster.isolate(absent)
+    assert await until_served(cluster, replicas_of(cluster, b"k")[0], "SET", "k", value) == OK
 
 
-def salvaged(one):
-    return sum(life.node.strong.counts.salvaged for life in one.lives.values())
+def salvaged(cluster):
+    return sum(life.node.strong.counts.salvaged for life in cluster.lives.values())
 
 
-def test_a_partition_serves_again_soon_after_its_owner_is_killed():
+def test_a_partition_serves_again_soon_after_its_leader_is_killed():
     async def scenario():
         async with exact_cluster(4) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            others = [name for name in cluster.names if name != owner]
+            leader = replicas_of(cluster, b"k")[0]
+            others = [name for name in cluster.names if name != leader]
             async with counting(cluster, others, [b"k"]):
                 await cluster.pass_s(0.1)
-                cluster.crash(owner)
+                cluster.crash(leader)
                 began = cluster.loop.time()
                 for name in others:
                     await until_served(cluster, name, "GET", "k")
@@ -54,21 +54,21 @@ def test_a_partition_serves_again_soon_after_its_owner_is_killed():
 def test_a_candidate_that_is_behind_copies_before_it_serves():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
+            leader, second, _ = replicas_of(cluster, b"k")
             await write_without(cluster, second, "new")
-            cluster.crash(owner)
+            cluster.crash(leader)
             await cluster.heal()
             assert await until_served(cluster, second, "GET", "k") == bulk(b"new")
 
     run(scenario())
 
 
-def test_a_replica_that_cannot_reach_the_owner_goes_by_way_of_another_one():
+def test_a_replica_that_cannot_reach_the_leader_relays_through_another_one():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, third = replicas_of(cluster, b"k")
-            await cluster.isolate(owner, second)
-            # Both ends of the link are passed over, so the owner changes once.
+            leader, second, third = replicas_of(cluster, b"k")
+            await cluster.isolate(leader, second)
+            # Both ends of the link are demoted, so the leader changes once.
             await cluster.pass_s(6)
             assert await until_served(cluster, second, "GET", "k") == b"$-1\r\n"
             ballot = bucket_at(cluster, third).hard_state.promised[partition_of(cluster, b"k")]
@@ -84,21 +84,21 @@ def test_a_replica_that_cannot_reach_the_owner_goes_by_way_of_another_one():
 
 @pytest.mark.parametrize("loss", ["wiped", "restored"])
 def test_a_replica_that_has_lost_its_disk_does_not_vote(loss):
-    """Together with a replica that is behind it would be a majority without the last write."""
+    """Together with a stale replica, it would form a majority that lacks the last write."""
 
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
-            owner, second, third = replicas_of(cluster, b"k")
-            await call(cluster, owner, "SET", "k", "old")
+            leader, second, third = replicas_of(cluster, b"k")
+            await call(cluster, leader, "SET", "k", "old")
             await cluster.stop(second)
             old = cluster.disks[second].fork()
             await cluster.restart(second)
             await at_rest(cluster)
             await write_without(cluster, third, "new")
             cluster.crash(second)
-            await cluster.isolate(owner, third)
+            await cluster.isolate(leader, third)
             cluster.network.heal()
-            cluster.cut(owner)
+            cluster.cut(leader)
             if loss == "restored":
                 config = cluster.configs[second]
                 cluster.configs[second] = replace(config, storage=replace(config.storage, accept_loss=True))
@@ -107,14 +107,14 @@ def test_a_replica_that_has_lost_its_disk_does_not_vote(loss):
             assert (await call(cluster, third, "GET", "k")).startswith(b"-UNAVAILABLE")
             await cluster.heal()
             await at_rest(cluster)
-            cluster.crash(owner)
+            cluster.crash(leader)
             assert await until_served(cluster, third, "GET", "k") == bulk(b"new")
             assert salvaged(cluster) == 0
 
     run(scenario())
 
 
-def test_a_partition_goes_on_from_the_last_copy_and_says_so(caplog):
+def test_a_partition_is_salvaged_from_the_last_copy_with_a_warning(caplog):
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "k", "v")
@@ -160,13 +160,13 @@ def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, 
         async with exact_cluster(
             3, engine="log", storage={"sync": sync, "sync_interval_ms": 60_000}
         ) as cluster:
-            owner, second, third = replicas_of(cluster, b"k")
+            leader, second, third = replicas_of(cluster, b"k")
             for number in range(20):
                 if number == 10:
                     await cluster.isolate(third)
                     await cluster.node(second).sync.on_disk(cluster.node(second).store.ticket_last)
-                assert not (await call(cluster, owner, *words.split())).startswith(b"-")
-            cluster.crash(owner)
+                assert not (await call(cluster, leader, *words.split())).startswith(b"-")
+            cluster.crash(leader)
             cluster.crash(second).power_cut(random.Random(1))
             cluster.network.heal()
             await cluster.restart(second)
@@ -183,7 +183,7 @@ def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, 
         ({"exact_without_sync": True, "sync": "always"}, True),
     ],
 )
-def test_an_answer_waits_for_the_disks_unless_the_nodes_are_told_otherwise(storage, waits):
+def test_a_reply_waits_for_fsync_unless_configured_otherwise(storage, waits):
     async def scenario():
         async with exact_cluster(3, engine="log", storage=storage) as cluster:
             for life in cluster.lives.values():
@@ -218,9 +218,9 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
             cluster.crash(cluster.names[0])
             await cluster.pass_s(1)
             assert all(
-                bucket.routes()[at] not in (None, "n1")
+                bucket.routes()[partition] not in (None, "n1")
                 for bucket in buckets
-                for at in range(len(bucket.roles))
+                for partition in range(len(bucket.roles))
             )
             assert foreign_promises() == before
 
@@ -232,16 +232,16 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
 def test_a_handover_waits_neither_for_a_tick_nor_long_for_a_late_follower(phase_ms, lag_s, limit_s):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, heir, third = replicas_of(cluster, b"k")
+            leader, successor, third = replicas_of(cluster, b"k")
             partition = partition_of(cluster, b"k")
             await cluster.pass_s(3 + phase_ms / 1000)
             cluster.delay = lambda: 0.001
             following = bucket_at(cluster, third).roles[partition]
             if lag_s:
                 following._on_end = partial(cluster.loop.call_later, lag_s, following._on_end)
-            bucket_at(cluster, heir).degraded = bucket_at(cluster, third).degraded = {owner}
-            bucket_at(cluster, owner).resign()
+            bucket_at(cluster, successor).degraded = bucket_at(cluster, third).degraded = {leader}
+            bucket_at(cluster, leader).resign()
             await cluster.pass_s(limit_s)
-            assert bucket_at(cluster, heir).routes()[partition] in bucket_at(cluster, heir).terms
+            assert bucket_at(cluster, successor).routes()[partition] in bucket_at(cluster, successor).terms
 
     run(scenario())

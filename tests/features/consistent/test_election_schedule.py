@@ -1,4 +1,4 @@
-"""Exact buckets without requests, or without a majority, take no time of their nodes."""
+"""Strongly consistent buckets do no work while they have no requests, or no majority."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ from tests.node.cluster import run
 
 @pytest.fixture
 def work(monkeypatch):
-    """Counts the ticks, the elections and the messages of all exact buckets."""
+    """Counts the ticks, elections and messages of all strongly consistent buckets."""
     counts = Counter()
 
-    def count(owner, method, name):
-        shipped = getattr(owner, method)
+    def count(cls, method, name):
+        original = getattr(cls, method)
 
         def counted(*arguments):
             counts[name] += 1
-            return shipped(*arguments)
+            return original(*arguments)
 
-        monkeypatch.setattr(owner, method, counted)
+        monkeypatch.setattr(cls, method, counted)
 
     count(StrongBucket, "on_tick", "ticks")
     count(Election, "run", "elections")
@@ -50,7 +50,7 @@ def work(monkeypatch):
 @pytest.mark.parametrize(
     ("nodes", "n", "down"), [(1, 1, 0), (3, 3, 0), (5, 3, 0), (3, 3, 1), (2, 2, 1), (3, 3, 2), (5, 5, 3)]
 )
-def test_a_bucket_without_requests_does_nothing_and_wakes_up(nodes, n, down, work):
+def test_an_idle_bucket_does_no_work_until_its_nodes_return(nodes, n, down, work):
     async def scenario():
         async with exact_cluster(nodes, n=n, engine="log") as cluster:
             assert await call(cluster, "n1", "SET", "k", "v") == OK
@@ -69,7 +69,7 @@ def test_a_bucket_without_requests_does_nothing_and_wakes_up(nodes, n, down, wor
     run(scenario())
 
 
-def test_an_election_that_fails_again_and_again_becomes_rare(work):
+def test_a_repeatedly_failing_election_backs_off(work):
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             assert await call(cluster, "n1", "SET", "k", "v") == OK
@@ -111,8 +111,8 @@ def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
     run(scenario())
 
 
-def test_a_follower_hears_that_it_is_dropped_once_the_link_has_room(monkeypatch):
-    """The follower would send its requests to a node that is no owner any more."""
+def test_a_follower_learns_of_the_end_of_its_term_once_the_send_queue_drains(monkeypatch):
+    """Otherwise the follower would send its requests to a node that no longer leads."""
     send = ReplicaSession.send
 
     async def scenario():
@@ -127,7 +127,9 @@ def test_a_follower_hears_that_it_is_dropped_once_the_link_has_room(monkeypatch)
                 monkeypatch.setattr(bucket_at(cluster, name), "_may_elect", lambda: False)
             with monkeypatch.context() as full:
                 full.setattr(
-                    ReplicaSession, "send", lambda talk, it: not isinstance(it, End) and send(talk, it)
+                    ReplicaSession,
+                    "send",
+                    lambda session, message: not isinstance(message, End) and send(session, message),
                 )
                 term_of(cluster, b"k").close("a test")
                 await cluster.pass_s(0.2)

@@ -1,6 +1,7 @@
 """A term ends in each possible way while requests wait for a majority that does not confirm.
 
-No request may succeed, and none may wait for the rest of its time. Each error must tell the truth.
+No request may succeed, and none may wait for its full timeout. Each error must state correctly whether the
+request may have been applied.
 """
 
 from __future__ import annotations
@@ -37,17 +38,17 @@ SCRIPTS = {b"WRITE": b"return redis.call('incr', KEYS[1])", b"READ": b"return re
 SHORT_MS, LONG_MS = 1000, 60_000
 
 
-async def the_followers_are_cut_off(one, owner, second):
-    await one.isolate(owner)
+async def the_followers_are_cut_off(cluster, leader, second):
+    await cluster.isolate(leader)
 
 
-async def the_followers_promise_a_higher_ballot(one, owner, second):
-    for name in replicas_of(one, b"k")[1:]:
-        bucket_at(one, name)._promise([partition_of(one, b"k")], Ballot(99, second, 0))
+async def the_followers_promise_a_higher_ballot(cluster, leader, second):
+    for name in replicas_of(cluster, b"k")[1:]:
+        bucket_at(cluster, name)._promise([partition_of(cluster, b"k")], Ballot(99, second, 0))
 
 
-async def another_replica_takes_a_ballot(one, owner, second):
-    bucket, partition = bucket_at(one, second), partition_of(one, b"k")
+async def another_replica_takes_a_ballot(cluster, leader, second):
+    bucket, partition = bucket_at(cluster, second), partition_of(cluster, b"k")
     election = Election(bucket, [partition])
     election._may_lead = lambda partition, copies: True
     election._has_enough_replies = lambda answers: False
@@ -56,30 +57,30 @@ async def another_replica_takes_a_ballot(one, owner, second):
     await election.run()
 
 
-async def the_layout_changes(one, owner, second):
-    await change_layout(one, ("join", "n4"), ("leave", owner))
+async def the_layout_changes(cluster, leader, second):
+    await change_layout(cluster, ("join", "n4"), ("leave", leader))
 
 
-async def a_record_cannot_be_read(one, owner, second):
-    bucket_at(one, owner).mark_unverified(partition_of(one, b"k"))
+async def a_record_cannot_be_read(cluster, leader, second):
+    bucket_at(cluster, leader).mark_unverified(partition_of(cluster, b"k"))
 
 
-async def the_disk_loses_data(one, owner, second):
-    bucket_at(one, owner).renew_incarnation()
+async def the_disk_loses_data(cluster, leader, second):
+    bucket_at(cluster, leader).renew_incarnation()
 
 
-async def the_node_hands_over(one, owner, second):
-    one.node(owner).strong.resign()
+async def the_node_hands_over(cluster, leader, second):
+    cluster.node(leader).strong.resign()
 
 
-async def the_node_stops(one, owner, second):
-    bucket_at(one, owner).stop()
+async def the_node_stops(cluster, leader, second):
+    bucket_at(cluster, leader).stop()
 
 
-async def the_term_is_divided(one, owner, second):
-    term = term_of(one, b"k")
+async def the_term_is_divided(cluster, leader, second):
+    term = term_of(cluster, b"k")
     term._split([[partition] for partition in term.partitions])
-    one.cut(owner)
+    cluster.cut(leader)
 
 
 ENDINGS = {
@@ -98,9 +99,9 @@ ENDINGS = {
 }
 
 
-def send(one, name, text, key):
-    """Gives the client, and the number of its commands."""
-    client, commands = one.connect(name), [words.split() for words in text.encode().split(b";")]
+def send(cluster, name, text, key):
+    """Send the commands in ``text``. Returns the client and the number of commands."""
+    client, commands = cluster.connect(name), [words.split() for words in text.encode().split(b";")]
     for words in commands:
         client.send(command(*[key if word == b"K" else SCRIPTS.get(word, word) for word in words]))
     return client, len(commands)
@@ -119,23 +120,25 @@ def test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_en
         async with exact_cluster(
             4, spares=1, partitions=8, limits={"request_timeout_ms": timeout_ms}
         ) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            assert await call(cluster, owner, "SET", "k", "confirmed") == OK
+            leader, second, _ = replicas_of(cluster, b"k")
+            assert await call(cluster, leader, "SET", "k", "confirmed") == OK
             await cluster.pass_s(rng.choice((0.1, 2.5)))
             term, waiting = term_of(cluster, b"k"), {}
             with monkeypatch.context() as patch:
                 on_round, ballot = Following._on_round, term.cursor.ballot
                 patch.setattr(
-                    Following, "_on_round", lambda it, round_: it.ballot == ballot or on_round(it, round_)
+                    Following,
+                    "_on_round",
+                    lambda following, round_: following.ballot == ballot or on_round(following, round_),
                 )
                 for number, text in enumerate(rng.sample(WRITES + READS, len(WRITES + READS))):
-                    # A node that forwards a read would repeat it at the next owner.
-                    name = rng.choice((owner, second)) if text in WRITES else owner
+                    # A node that forwards a read would retry it at the next leader.
+                    name = rng.choice((leader, second)) if text in WRITES else leader
                     waiting[text, b"{k}key%d" % number] = send(cluster, name, text, b"{k}key%d" % number)
                     await asyncio.sleep(rng.choice((0, 0.002)))
                 await cluster.pass_s(rng.choice((0.05, 0.3)))
                 assert all(len(client.replies()) < count for client, count in waiting.values())
-                await ENDINGS[ending](cluster, owner, second)
+                await ENDINGS[ending](cluster, leader, second)
                 await cluster.wait_until(
                     lambda: all(len(client.replies()) == count for client, count in waiting.values()),
                     "all requests have their answers",

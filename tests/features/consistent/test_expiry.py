@@ -1,4 +1,4 @@
-"""Only the owner ends keys, and nothing stays of them."""
+"""Only the leader expires keys, and they leave no records behind."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from tests.node.cluster import run
 def test_a_key_that_was_seen_expired_stays_gone_when_clocks_go_back(write, read, nothing):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            await call(cluster, owner, *write.split())
-            assert await call(cluster, owner, "EXPIRE", "k", 600) == b":1\r\n"
+            leader, second, _ = replicas_of(cluster, b"k")
+            await call(cluster, leader, *write.split())
+            assert await call(cluster, leader, "EXPIRE", "k", 600) == b":1\r\n"
             cluster.set_clocks(1)
             assert await call(cluster, second, *read.split()) == nothing
-            cluster.crash(owner)
+            cluster.crash(leader)
             cluster.set_clocks(0)
             assert await until_served(cluster, second, *read.split()) == nothing
 
@@ -45,17 +45,17 @@ def test_a_key_that_was_seen_expired_stays_gone_when_clocks_go_back(write, read,
 def test_a_replica_whose_clock_is_ahead_drops_no_lock():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            assert await call(cluster, owner, "SET", "k", "mine", "NX", "EX", 600) == OK
+            leader, second, _ = replicas_of(cluster, b"k")
+            assert await call(cluster, leader, "SET", "k", "mine", "NX", "EX", 600) == OK
             cluster.lives[second].clock.offset_ms = 3_600_000
             await cluster.pass_s(3)
             assert await call(cluster, second, "GETRANGE", "k", 0, -1) == bulk(b"mine")
-            assert records_at(cluster, second) == records_at(cluster, owner) != {}
+            assert records_at(cluster, second) == records_at(cluster, leader) != {}
 
     run(scenario())
 
 
-def test_a_key_without_its_expiry_stays():
+def test_a_persisted_key_does_not_expire():
     async def scenario():
         async with exact_cluster(3) as cluster:
             for key, write in (("a", "SET a 1"), ("b", "INCR b"), ("c", "SADD c m")):
@@ -68,7 +68,7 @@ def test_a_key_without_its_expiry_stays():
     run(scenario())
 
 
-def test_nothing_stays_of_keys_that_are_deleted_expired_emptied_or_replaced():
+def test_deleted_expired_emptied_and_replaced_keys_leave_no_records():
     lines = """SET a v | DEL a | SET b v PX 10 | HSET c f v | DEL c | SADD d m | SREM d m | RPUSH e x y
     PEXPIRE e 10 | ZADD f 1 m | SET f v | INCR g | DEL g | HSET h f v g w | HDEL h f"""
 
@@ -88,7 +88,7 @@ def test_nothing_stays_of_keys_that_are_deleted_expired_emptied_or_replaced():
     run(scenario())
 
 
-def test_popped_jobs_and_expired_fields_go_without_the_walk():
+def test_popped_jobs_and_expired_fields_are_removed_without_the_full_scan():
     async def scenario():
         async with exact_cluster(3) as cluster:
             await cluster.pass_s(2)

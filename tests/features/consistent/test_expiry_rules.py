@@ -43,7 +43,9 @@ class Term(DotSource):
         (delete(30), [string(20)], [(0, 1)], 0),
     ],
 )
-def test_invisible_records_go_and_a_key_with_elements_leaves_a_tombstone(value, fields, entries, expired):
+def test_invisible_records_are_removed_and_a_key_with_elements_leaves_a_tombstone(
+    value, fields, entries, expired
+):
     term = Term()
     term.hard_state.plant(value, fields=fields)
     assert (expiry.collect(term, term.hard_state.entries(), NOW), term.entries) == (expired, entries)

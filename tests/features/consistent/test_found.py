@@ -1,4 +1,4 @@
-"""Stories of bugs that the simulator's profile ``exact`` has found, and of their kin."""
+"""Regression tests for bugs that the simulator's ``exact`` profile has found, and for related ones."""
 
 from __future__ import annotations
 
@@ -39,21 +39,21 @@ from tests.node.cluster import BUCKET, Cluster, run
 )
 def test_a_script_stores_the_first_element_of_a_list_or_a_stream(start, count, add, length):
     async def scenario():
-        async with start(count) as one:
-            await call(one, "n1", "EVAL", f"return redis.call({add})", 1, "key")
-            assert await call(one, "n1", length, "key") == b":1\r\n"
+        async with start(count) as cluster:
+            await call(cluster, "n1", "EVAL", f"return redis.call({add})", 1, "key")
+            assert await call(cluster, "n1", length, "key") == b":1\r\n"
 
     run(scenario())
 
 
-def test_pops_that_wait_for_an_election_go_to_the_new_owner(caplog):
+def test_pops_that_wait_for_an_election_go_to_the_new_leader(caplog):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, _, third = replicas_of(cluster, b"k")
-            await call(cluster, owner, "RPUSH", "k", "a", "b", "c")
-            cluster.crash(owner)
+            leader, _, third = replicas_of(cluster, b"k")
+            await call(cluster, leader, "RPUSH", "k", "a", "b", "c")
+            cluster.crash(leader)
             cluster.delay = lambda: 0.01
-            await cluster.wait_until(lambda: not cluster.sees(third, owner))
+            await cluster.wait_until(lambda: not cluster.sees(third, leader))
             replies = await asyncio.gather(*(call(cluster, third, "LPOP", "k", 1) for _ in range(3)))
             assert sorted(replies) == [b"*1\r\n" + bulk(value) for value in (b"a", b"b", b"c")]
 
@@ -61,7 +61,7 @@ def test_pops_that_wait_for_an_election_go_to_the_new_owner(caplog):
     assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-def test_a_transaction_that_has_waited_for_an_owner_sees_its_own_short_lived_key():
+def test_a_transaction_that_has_waited_for_a_leader_sees_its_own_short_lived_key():
     async def scenario():
         async with exact_cluster(3) as cluster:
             _, second, third = replicas = replicas_of(cluster, b"k")
@@ -78,19 +78,19 @@ def test_a_transaction_that_has_waited_for_an_owner_sees_its_own_short_lived_key
 
 
 def test_an_acknowledged_flush_deletes_no_later_write():
-    """The first owner stops with the request in its hands, and passes it on when it wakes up."""
+    """The first leader hangs while it holds the request, and forwards it when it resumes."""
 
     async def scenario():
         async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            records, awake = cluster.node(owner).strong_records, asyncio.Event()
-            pass_on = records._run_or_forward
+            leader, second, _ = replicas_of(cluster, b"k")
+            records, awake = cluster.node(leader).strong_records, asyncio.Event()
+            run_or_forward = records._run_or_forward
 
             async def late(request, *arguments, **named):
                 if isinstance(request, Clear):
-                    cluster.cut(owner)
+                    cluster.cut(leader)
                     await awake.wait()
-                return await pass_on(request, *arguments, **named)
+                return await run_or_forward(request, *arguments, **named)
 
             records._run_or_forward = late
             flushed = await call(cluster, second, "FLUSHDB")
@@ -107,19 +107,19 @@ def test_an_acknowledged_flush_deletes_no_later_write():
 def test_one_start_with_accept_loss_is_enough_whatever_follows():
     async def scenario():
         async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
-            life = bucket_at(cluster, "n2").hard_state.incarnation
+            incarnation = bucket_at(cluster, "n2").hard_state.incarnation
             await cluster.stop("n2")
             accept_loss(cluster, "n2", True)
             await cluster.open("n2")
             cluster.crash("n2").power_cut(random.Random(1), "none")
             accept_loss(cluster, "n2", False)
             await cluster.restart("n2")
-            assert bucket_at(cluster, "n2").hard_state.incarnation != life
+            assert bucket_at(cluster, "n2").hard_state.incarnation != incarnation
 
     run(scenario())
 
 
-def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(monkeypatch):
+def test_a_start_with_accept_loss_fails_if_the_new_incarnation_cannot_be_stored(monkeypatch):
     def refuse(*arguments):
         raise StorageFull("the disk is full")
 
@@ -233,25 +233,25 @@ def test_a_lost_region_is_not_accepted_before_the_new_incarnation_is_stored(monk
     run(scenario())
 
 
-def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
+def test_a_follower_whose_compare_request_is_not_sent_catches_up(monkeypatch):
     send, refused = ReplicaSession.send, []
 
-    def refuse_once(talk, message):
+    def refuse_once(session, message):
         if isinstance(message, Compare) and not message.positions and not refused:
             refused.append(message)
             return False
-        return send(talk, message)
+        return send(session, message)
 
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, _, third = replicas_of(cluster, b"k")
+            leader, _, third = replicas_of(cluster, b"k")
             await cluster.isolate(third)
-            assert await call(cluster, owner, "SET", "k", "v") == OK
+            assert await call(cluster, leader, "SET", "k", "v") == OK
             monkeypatch.setattr(ReplicaSession, "send", refuse_once)
             await cluster.heal()
             await at_rest(cluster)
             assert refused
-            assert records_at(cluster, third) == records_at(cluster, owner)
+            assert records_at(cluster, third) == records_at(cluster, leader)
 
     run(scenario())
 
@@ -271,14 +271,14 @@ def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
         ("SET k v", "GET k, SET {k}2 v, SET k w NX", True),
     ],
 )
-def test_watch_notices_each_change_also_one_that_was_taken_back(before, meanwhile, runs):
+def test_watch_detects_every_change_even_if_it_was_undone(before, meanwhile, runs):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
+            leader, second, _ = replicas_of(cluster, b"k")
             client = cluster.connect(second)
             for commands, wait_s, last in ((before, 0.05, b"WATCH k"), (meanwhile, 3, b"MULTI")):
                 for command in filter(None, commands.split(", ")):
-                    await call(cluster, owner, *command.split())
+                    await call(cluster, leader, *command.split())
                 await cluster.pass_s(wait_s)
                 assert await client.call(*last.split()) == OK
             await client.call(b"SET", b"k", b"mine")
@@ -303,8 +303,8 @@ def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
     run(scenario())
 
 
-@pytest.mark.parametrize("place", [0, 1])
-def test_a_read_of_two_collections_in_one_slot_sees_one_state(place):
+@pytest.mark.parametrize("index", [0, 1])
+def test_a_read_of_two_collections_in_one_slot_sees_one_state(index):
     async def scenario():
         async with exact_cluster(3) as cluster:
             replicas, rng = replicas_of(cluster, b"k"), random.Random(1)
@@ -315,16 +315,16 @@ def test_a_read_of_two_collections_in_one_slot_sees_one_state(place):
                 for source, target in [("{k}a", "{k}b"), ("{k}b", "{k}a")] * 20:
                     assert await call(cluster, replicas[0], "SMOVE", source, target, "x") == b":1\r\n"
 
-            moves, seen = asyncio.ensure_future(move()), set()
-            while not moves.done():
-                seen.add(await call(cluster, replicas[place], "SUNION", "{k}a", "{k}b"))
-            await moves
+            mover, seen = asyncio.ensure_future(move()), set()
+            while not mover.done():
+                seen.add(await call(cluster, replicas[index], "SUNION", "{k}a", "{k}b"))
+            await mover
             assert seen == {b"*1\r\n" + bulk(b"x")}
 
     run(scenario())
 
 
-def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
+def test_a_wiped_replica_that_knows_few_members_starts_no_term():
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "k", "v")
@@ -344,7 +344,7 @@ def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
 @pytest.mark.sampled
 @pytest.mark.parametrize("cut_from", [(1, 2), (1,)], ids=["both other replicas", "the next owner"])
 @pytest.mark.parametrize("command", ["INCR k", "SET k 1", "HSET k f v"])
-def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, command):
+def test_a_non_replica_avoids_a_replica_that_has_no_leader(cut_from, command):
     async def scenario():
         async with exact_cluster(4) as cluster:
             replicas = replicas_of(cluster, b"k")
@@ -352,7 +352,7 @@ def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, c
             await cluster.isolate(replicas[0], *replicas[1:])
             await cluster.wait_until(lambda: owners_of(cluster, b"k") == [replicas[1]])
             cluster.network.heal()
-            cluster.cut(replicas[0], *(replicas[place] for place in cut_from))
+            cluster.cut(replicas[0], *(replicas[index] for index in cut_from))
             await cluster.pass_s(3)
             for _ in range(10):
                 assert not (await call(cluster, outsider, *command.split())).startswith(b"-")

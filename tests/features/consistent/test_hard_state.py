@@ -1,4 +1,4 @@
-"""The state of a replica over restarts."""
+"""A replica's hard state across restarts."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
     async def scenario():
         async with exact_cluster(1) as cluster:
             hard_state = bucket_at(cluster, "n1").hard_state
-            stand, before = hard_state.cursors[0], state_of(hard_state)
+            cursor, before = hard_state.cursors[0], state_of(hard_state)
 
             def refuse(*arguments):
                 raise StorageFull("no room")
@@ -51,10 +51,10 @@ def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
             with monkeypatch.context() as patch:
                 patch.setattr(cluster.node("n1").engine, "write_step", refuse)
                 with pytest.raises(StorageFull):
-                    hard_state.append(stand, stand.stamp + 1, None, [], ((),))
+                    hard_state.append(cursor, cursor.stamp + 1, None, [], ((),))
                 with pytest.raises(StorageFull):
                     hard_state.adopt(
-                        None, [bytes(16)], {0: hard_state.new_cursor(stand.position._replace(stamp=1))}
+                        None, [bytes(16)], {0: hard_state.new_cursor(cursor.position._replace(stamp=1))}
                     )
             assert state_of(hard_state) == before
             assert set(hard_state.conditions) == {INTACT}

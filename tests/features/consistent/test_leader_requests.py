@@ -1,4 +1,4 @@
-"""Records of exact buckets for handlers, HTTP and whole buckets."""
+"""Access to strongly consistent buckets from handlers, from HTTP and by whole-bucket commands."""
 
 from __future__ import annotations
 
@@ -22,12 +22,14 @@ from tests.features.consistent.stories import (
 from tests.node.cluster import BUCKET, NO_OPTIONS, run
 
 
-async def put(one, name, value, context=None):
-    return await one.plain(name).write(BUCKET, b"k", value, context=context, metadata=b"", options=NO_OPTIONS)
+async def put(cluster, name, value, context=None):
+    return await cluster.plain(name).write(
+        BUCKET, b"k", value, context=context, metadata=b"", options=NO_OPTIONS
+    )
 
 
-async def values(one, name):
-    return [value.payload for value in (await one.plain(name).read(BUCKET, b"k", NO_OPTIONS)).siblings]
+async def values(cluster, name):
+    return [value.payload for value in (await cluster.plain(name).read(BUCKET, b"k", NO_OPTIONS)).siblings]
 
 
 def test_writes_without_a_context_leave_no_siblings():
@@ -57,10 +59,10 @@ def test_a_delete_with_a_context_spares_a_newer_value():
 def test_a_single_read_and_write_need_the_majority():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            (owner,) = owners_of(cluster, b"k")
-            cluster.cut(owner)
+            (leader,) = owners_of(cluster, b"k")
+            cluster.cut(leader)
             read, write = await asyncio.gather(
-                values(cluster, owner), put(cluster, owner, b"v"), return_exceptions=True
+                values(cluster, leader), put(cluster, leader, b"v"), return_exceptions=True
             )
             assert isinstance(read, Unavailable)
             assert (read.maybe_applied, write.maybe_applied) == (False, True)
@@ -69,24 +71,24 @@ def test_a_single_read_and_write_need_the_majority():
 
 
 def test_a_copy_stores_no_value_that_is_not_confirmed():
-    """The owner has both keys, and only the source's partition has lost its majority."""
+    """One node leads both keys, and only the source's partition has lost its majority."""
 
     async def scenario():
         async with exact_cluster(5) as cluster:
-            owner, *followers = replicas_of(cluster, b"k")
+            leader, *followers = replicas_of(cluster, b"k")
             keys = (b"%d" % number for number in range(999))
             other = next(
                 key
                 for key in keys
-                if (nodes := replicas_of(cluster, key))[0] == owner and {*nodes[1:]} - {*followers}
+                if (nodes := replicas_of(cluster, key))[0] == leader and {*nodes[1:]} - {*followers}
             )
             assert term_of(cluster, other) is not term_of(cluster, b"k")
-            cluster.cut(owner, *followers)
-            lost = asyncio.ensure_future(call(cluster, owner, "SET", "k", "unconfirmed"))
+            cluster.cut(leader, *followers)
+            lost = asyncio.ensure_future(call(cluster, leader, "SET", "k", "unconfirmed"))
             await cluster.pass_s(0.01)
-            assert (await call(cluster, owner, "COPY", "k", other)).startswith(b"-UNAVAILABLE")
+            assert (await call(cluster, leader, "COPY", "k", other)).startswith(b"-UNAVAILABLE")
             assert UNKNOWN in await lost
-            assert await until_served(cluster, owner, "GET", other) == b"$-1\r\n"
+            assert await until_served(cluster, leader, "GET", other) == b"$-1\r\n"
 
     run(scenario())
 
@@ -108,7 +110,7 @@ def test_scan_lists_all_acknowledged_keys_and_a_flush_deletes_them():
 
 
 @pytest.mark.parametrize("words", ["KEYS *", "FLUSHDB"])
-def test_a_partition_without_a_majority_is_not_passed_over(words):
+def test_a_partition_without_a_majority_is_not_silently_skipped(words):
     async def scenario():
         async with exact_cluster(5) as cluster:
             await call(cluster, "n1", "SET", "k", "v")

@@ -1,4 +1,4 @@
-"""A partition that has lost all of its copies is not taken for a new one."""
+"""A partition that has lost all of its copies is not mistaken for a new one."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from tests.features.consistent.stories import (
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-def emptied(one):
-    """The partitions of which some node says that they have begun empty."""
-    losses = [loss for name in one.lives for loss in bucket_at(one, name).hard_state.recent_losses()]
+def emptied(cluster):
+    """The partitions that some node reports as restarted without any data."""
+    losses = [loss for name in cluster.lives for loss in bucket_at(cluster, name).hard_state.recent_losses()]
     return sorted(partition for loss in losses if loss.is_total for partition in loss.partitions)
 
 
-def key_apart_from(one, name):
-    return next(key for number in range(99) if name not in replicas_of(one, key := b"%d" % number))
+def key_apart_from(cluster, name):
+    return next(key for number in range(99) if name not in replicas_of(cluster, key := b"%d" % number))
 
 
-async def wipe(one, names):
+async def wipe(cluster, names):
     for name in names:
-        one.crash(name)
+        cluster.crash(name)
     for name in names:
-        await one.restart(name, files=SimFiles(), agreed=False)
-    await at_rest(one)
+        await cluster.restart(name, files=SimFiles(), agreed=False)
+    await at_rest(cluster)
 
 
 @pytest.mark.parametrize(("nodes", "n"), [(2, 1), (4, 3), (5, 3)])
@@ -72,24 +72,28 @@ def test_the_doctor_names_the_partitions_that_have_lost_data():
         async with exact_cluster(4, engine="log") as cluster:
             wanted = bucket_at(cluster, "n1").assigned
             await wipe(cluster, ["n2", "n3", "n4"])
-            made = [overview_of(cluster, name) for name in cluster.names]
+            overviews = [overview_of(cluster, name) for name in cluster.names]
             await cluster.pass_s(3)
-            document = await made[0].document()
+            document = await overviews[0].document()
             (bucket,) = document["exact"]
             assert bucket["emptied"] == [number for number, nodes in enumerate(wanted) if "n1" not in nodes]
             assert bucket["salvaged"] == [number for number, nodes in enumerate(wanted) if "n1" in nodes]
-            lost, doubted = (it["text"] for it in document["troubles"] if "consistent bucket 0" in it["text"])
+            lost, salvaged = (
+                problem["text"]
+                for problem in document["troubles"]
+                if "consistent bucket 0" in problem["text"]
+            )
             assert lost.startswith(
                 f"Strongly consistent bucket 0 has lost all keys in partitions {bucket['emptied'][0]}"
             )
-            assert "may have lost acknowledged writes in partitions" in doubted
-            for overview in made:
+            assert "may have lost acknowledged writes in partitions" in salvaged
+            for overview in overviews:
                 overview.stop()
 
     run(scenario())
 
 
-def test_a_member_that_has_lost_its_own_disk_earlier_has_heard_of_the_partitions_again():
+def test_a_member_that_was_wiped_earlier_relearns_which_partitions_have_opened():
     async def scenario():
         async with exact_cluster(2, n=1, engine="log") as cluster:
             key = key_apart_from(cluster, "n2")
@@ -105,7 +109,7 @@ def test_a_member_that_has_lost_its_own_disk_earlier_has_heard_of_the_partitions
     run(scenario())
 
 
-def test_a_bucket_that_is_removed_and_made_again_has_lost_nothing():
+def test_a_bucket_that_is_removed_and_recreated_has_lost_nothing():
     async def scenario():
         async with exact_cluster(4, engine="log") as cluster:
             for name in ("n2", "n3"):

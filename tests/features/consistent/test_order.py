@@ -1,4 +1,4 @@
-"""The commands of a pipeline take effect in their order, also if their keys have different owners."""
+"""The commands of a pipeline take effect in order, even if their keys have different leaders."""
 
 from __future__ import annotations
 
@@ -32,36 +32,36 @@ UNLOCKS = ("DEL L", "GETDEL L")
 SCRIPT = b"return redis.call('set', KEYS[1], 'new')"
 
 
-def key_of(one, owner, prefix):
+def key_of(cluster, leader, prefix):
     keys = (b"%b%d" % (prefix, number) for number in range(999))
-    return next(key for key in keys if replicas_of(one, key)[0] == owner)
+    return next(key for key in keys if replicas_of(cluster, key)[0] == leader)
 
 
-def pipeline(one, name, text, data, lock):
-    """Send commands together. Gives the task of their replies."""
-    client, commands = one.connect(name), [words.split() for words in text.encode().split(b";")]
+def pipeline(cluster, name, text, data, lock):
+    """Send commands as one pipeline. Returns a task that waits for their replies."""
+    client, commands = cluster.connect(name), [words.split() for words in text.encode().split(b";")]
     names = {b"D": data, b"{D}2": b"{%b}2" % data, b"L": lock, b"S": SCRIPT}
     client.send(b"".join(command(*[names.get(word, word) for word in words]) for words in commands))
     return asyncio.ensure_future(client.wait(len(commands)))
 
 
 def pause_elections(cluster, key, monkeypatch):
-    """The partition of a key has no owner until the patch is undone."""
+    """The partition of a key has no leader until the patch is undone."""
     for name in cluster.names:
         monkeypatch.setattr(bucket_at(cluster, name), "_may_elect", lambda: False)
     term_of(cluster, key).retire()
 
 
-@pytest.mark.parametrize("trouble", ["slow disks", "no owner"])
+@pytest.mark.parametrize("fault", ["slow disks", "no owner"])
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
-def test_an_unlock_does_not_overtake_the_write_before_it(asked, trouble, monkeypatch):
+def test_an_unlock_does_not_overtake_the_write_before_it(asked, fault, monkeypatch):
     async def scenario():
         async with exact_cluster(3, n=1, engine="log") as cluster:
             for number, write in enumerate(WRITES):
                 data, lock = key_of(cluster, "n1", b"d%d-" % number), key_of(cluster, "n2", b"l")
                 assert await call(cluster, "n2", "SET", lock, "held") == OK
                 with monkeypatch.context() as patch:
-                    if trouble == "no owner":
+                    if fault == "no owner":
                         pause_elections(cluster, data, patch)
                     else:
                         patch.setattr(cluster.lives["n1"].worker, "delay_s", 0.3)
@@ -96,8 +96,8 @@ def test_a_read_keeps_its_place_between_a_lock_and_its_release(asked):
     run(scenario())
 
 
-def test_one_owner_keeps_the_order_of_its_terms():
-    """The lock's majority is there, and the data's majority does not answer."""
+def test_one_leader_keeps_the_order_across_its_terms():
+    """The lock's majority responds, and the data's majority does not."""
 
     async def scenario():
         async with exact_cluster(3, n=2, peers={"peer_timeout_ms": 1500}) as cluster:
@@ -120,7 +120,7 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
     """A kernel does DEL, and leaves an HSET of a key that was a string to the handler."""
     write, entries = Term.write, []
 
-    def noted(term, batch, *rest, **named):
+    def recording_write(term, batch, *rest, **named):
         entries.append(b"".join(batch.name(i) for i in range(batch.count) if batch.set(i)) if batch else b"")
         write(term, batch, *rest, **named)
 
@@ -128,7 +128,7 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
         async with exact_cluster(1, n=1) as cluster:
             await call(cluster, "n1", "SET", "lock", "held")
             await call(cluster, "n1", "HSET", "data", "f", "1")
-            monkeypatch.setattr(Term, "write", noted)
+            monkeypatch.setattr(Term, "write", recording_write)
             await pipeline(cluster, "n1", "SET D new;DEL L", b"data", b"lock")
             assert b"data" in entries[0]
 
@@ -139,7 +139,7 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
     ("text", "round_trips"),
     [("SET D 1;INCR D;HSET {D}2 f v;GET D", 2), ("GET D;GET L;EXISTS D;STRLEN L", 2), ("SET D 1;SET L 1", 4)],
 )
-def test_reads_go_together_and_so_do_the_writes_of_one_slot(text, round_trips):
+def test_reads_share_round_trips_and_so_do_the_writes_of_one_slot(text, round_trips):
     async def scenario():
         async with exact_cluster(3) as cluster:
             data, lock = key_of(cluster, "n1", b"d"), key_of(cluster, "n2", b"l")

@@ -1,4 +1,4 @@
-"""The routes and the stored table follow each change of owners, although only changed partitions are read."""
+"""The routes and the stored table follow each leader change, although they are updated incrementally."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cl
 from tests.node.cluster import run
 
 
-def check_against_a_new_computation(one, name):
-    bucket = bucket_at(one, name)
-    kept, new = bucket._routes, PartitionRoutes(bucket)
-    new.not_serving, new._via, new._avoided = kept.not_serving, dict(kept._via), deepcopy(kept._avoided)
+def check_against_a_new_computation(cluster, name):
+    bucket = bucket_at(cluster, name)
+    cached, new = bucket._routes, PartitionRoutes(bucket)
+    new.not_serving, new._via, new._avoided = cached.not_serving, dict(cached._via), deepcopy(cached._avoided)
     new.on_layout()
     for is_forwarded in (False, True):
-        assert kept.current(is_forwarded=is_forwarded) == new.current(is_forwarded=is_forwarded)
+        assert cached.current(is_forwarded=is_forwarded) == new.current(is_forwarded=is_forwarded)
     hard_state = bucket.hard_state
     hard_state.save()
     stored = stored_states(dict(hard_state.store.engine.system_items()), hard_state.bucket.space)
@@ -30,7 +30,7 @@ def check_against_a_new_computation(one, name):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_routes_and_table_are_right_at_each_moment_of_failures_and_returns(seed):
+def test_routes_and_table_stay_correct_throughout_crashes_and_restarts(seed):
     async def scenario():
         rng = random.Random(seed)
         async with exact_cluster(5, engine="log") as cluster:
@@ -54,7 +54,7 @@ def test_routes_and_table_are_right_at_each_moment_of_failures_and_returns(seed)
     run(scenario())
 
 
-def test_routes_stay_the_same_object_while_no_place_changes():
+def test_routes_stay_the_same_object_while_no_route_changes():
     async def scenario():
         async with exact_cluster(4) as cluster:
             bucket = bucket_at(cluster, "n1")

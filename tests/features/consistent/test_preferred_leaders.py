@@ -1,4 +1,4 @@
-"""Partitions with the same replicas have the same owner, so a pipeline takes one round."""
+"""Partitions with the same replicas have the same leader, so a pipeline takes one round."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def layout_of(count):
     ]
 
 
-def owners(one):
-    return [name for name in one.lives if bucket_at(one, name).terms]
+def leaders(cluster):
+    return [name for name in cluster.lives if bucket_at(cluster, name).terms]
 
 
 @pytest.mark.parametrize("count", [4, 5, 6, 8, 12])
@@ -34,7 +34,7 @@ def test_each_replica_set_has_one_order_and_the_nodes_share_the_load(count):
         assert max(Counter(row[0] for row in ordered).values()) < 1.5 * len(rows) / count
 
 
-def test_the_buckets_of_three_nodes_have_different_owners():
+def test_the_buckets_of_three_nodes_have_different_leaders():
     assert {with_common_leaders(*layout_of(3), b"%d" % bucket)[0][0] for bucket in range(16)} == {0, 1, 2}
 
 
@@ -42,7 +42,7 @@ def test_the_buckets_of_three_nodes_have_different_owners():
 def test_a_pipeline_of_writes_on_any_keys_takes_one_round(width):
     async def scenario():
         async with serving(3, "exact") as nodes:
-            (owner,) = owners(nodes)
+            (leader,) = leaders(nodes)
             await nodes.pass_s(3)
             nodes.delay = lambda: 0.02
             groups = [[f"{number}:{other}" for other in range(width)] for number in range(16)]
@@ -50,7 +50,7 @@ def test_a_pipeline_of_writes_on_any_keys_takes_one_round(width):
                 began = nodes.loop.time()
                 writes = [["MSET", *(word for key in keys for word in (key, name))] for keys in groups]
                 await done(nodes.caller(name), writes)
-                assert round((nodes.loop.time() - began) / 0.04) == 1 + (name != owner)
+                assert round((nodes.loop.time() - began) / 0.04) == 1 + (name != leader)
                 assert (
                     await done(nodes.caller("n1"), [["MGET", *keys] for keys in groups])
                     == [[name] * width] * 16

@@ -1,4 +1,4 @@
-"""An exact bucket keeps its keys and serves while nodes change their numbers of processes."""
+"""A strongly consistent bucket keeps its keys and serves while nodes change their number of processes."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from tests.features.processes.stories import KEYS, arrange, fill, scaler_of, ste
 from tests.node.cluster import run
 
 
-async def end_spare(one, node, count):
+async def end_spare(cluster, node, count):
     """End the processes that are no longer wanted, and delete their directories, as the supervisor does."""
-    spare = [name for name in one.lives if node_of(name) == node and process_number(name) > count]
+    spare = [name for name in cluster.lives if node_of(name) == node and process_number(name) > count]
     for name in spare:
-        await one.wait_until(lambda name=name: is_spare(one.node(name)), f"{name} holds nothing", 60)
-        one.crash(name)
-        del one.disks[name]
-    scaler = scaler_of(one, node, count)
+        await cluster.wait_until(lambda name=name: is_spare(cluster.node(name)), f"{name} holds nothing", 60)
+        cluster.crash(name)
+        del cluster.disks[name]
+    scaler = scaler_of(cluster, node, count)
     for _ in range(100):
-        if one.node(node).members.present().isdisjoint(spare):
+        if cluster.node(node).members.present().isdisjoint(spare):
             return
-        await step(one, node, scaler)
+        await step(cluster, node, scaler)
     raise AssertionError(f"{spare} are still members")
 
 

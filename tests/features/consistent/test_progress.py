@@ -28,11 +28,11 @@ def test_a_request_whose_round_was_never_sent_has_no_majority():
 def test_a_membership_change_reports_the_set_that_lacks_its_majority():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            term, (owner, *followers) = term_of(cluster, b"k"), replicas_of(cluster, b"k")
+            term, (leader, *followers) = term_of(cluster, b"k"), replicas_of(cluster, b"k")
             (old,) = term.cursor.voters
-            cluster.cut(owner)
-            term._change_voters((old, (Voter(owner, term.hard_state.incarnation),)))
-            request = asyncio.ensure_future(call(cluster, owner, "GET", "k"))
+            cluster.cut(leader)
+            term._change_voters((old, (Voter(leader, term.hard_state.incarnation),)))
+            request = asyncio.ensure_future(call(cluster, leader, "GET", "k"))
             await cluster.pass_s(0.05)
             error = error_of_closing(term)
             assert (error.received, error.required) == (1, 2)

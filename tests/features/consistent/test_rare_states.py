@@ -1,4 +1,4 @@
-"""Rules of safety whose states the seeds of the simulator seldom reach. A planted bug breaks each test."""
+"""Safety rules for states that the simulator's seeds rarely reach. A planted bug breaks each test."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from tests.node.cluster import run
 def test_an_owner_that_is_cut_off_answers_no_read():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner = replicas_of(cluster, b"k")[0]
-            assert await call(cluster, owner, "SET", "k", "old") == OK
+            leader = replicas_of(cluster, b"k")[0]
+            assert await call(cluster, leader, "SET", "k", "old") == OK
             await at_rest(cluster)
-            cluster.cut(owner)
-            assert (await call(cluster, owner, "GET", "k")).startswith(b"-UNAVAILABLE")
+            cluster.cut(leader)
+            assert (await call(cluster, leader, "GET", "k")).startswith(b"-UNAVAILABLE")
 
     run(scenario())
 
@@ -34,14 +34,14 @@ def test_an_owner_that_is_cut_off_answers_no_read():
 def test_old_and_new_voters_decide_together_in_between(monkeypatch):
     append, changes = HardState.append, []
 
-    def noted(self, stand, timestamp, batch, removed, voters):
+    def recording_append(self, cursor, timestamp, batch, removed, voters):
         if voters is not None:
-            changes.append((stand.voters, voters))
-        append(self, stand, timestamp, batch, removed, voters)
+            changes.append((cursor.voters, voters))
+        append(self, cursor, timestamp, batch, removed, voters)
 
     async def scenario():
         async with exact_cluster(5, spares=2) as cluster:
-            monkeypatch.setattr(HardState, "append", noted)
+            monkeypatch.setattr(HardState, "append", recording_append)
             await change_layout(cluster, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
             await at_rest(cluster, within_s=100)
 
@@ -53,16 +53,16 @@ def test_old_and_new_voters_decide_together_in_between(monkeypatch):
 def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, third = replicas_of(cluster, b"k")
+            leader, second, third = replicas_of(cluster, b"k")
             await cluster.isolate(third)
-            assert await call(cluster, owner, "SET", "k", "1") == OK
+            assert await call(cluster, leader, "SET", "k", "1") == OK
             monkeypatch.setattr(Following, "_compare", lambda self: None)
             await cluster.heal()
             roles = bucket_at(cluster, third).roles
             await cluster.wait_until(lambda: isinstance(roles[partition_of(cluster, b"k")], Following))
             await cluster.pass_s(0.1)
             cluster.cut(second)
-            assert (await call(cluster, owner, "SET", "k", "2")).startswith(b"-UNAVAILABLE")
+            assert (await call(cluster, leader, "SET", "k", "2")).startswith(b"-UNAVAILABLE")
 
     run(scenario())
 
@@ -70,7 +70,7 @@ def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
 def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
+            leader, second, _ = replicas_of(cluster, b"k")
             engine = cluster.node(second).engine
             write_step = engine.write_step
 
@@ -80,10 +80,10 @@ def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
                 return write_step(batch, removed, system)
 
             monkeypatch.setattr(engine, "write_step", without_records)
-            assert await call(cluster, owner, "SET", "k", "1") == OK
+            assert await call(cluster, leader, "SET", "k", "1") == OK
             cluster.crash(second)
             await cluster.restart(second)
             await at_rest(cluster)
-            assert records_at(cluster, second) == records_at(cluster, owner)
+            assert records_at(cluster, second) == records_at(cluster, leader)
 
     run(scenario())

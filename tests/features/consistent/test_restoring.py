@@ -1,4 +1,4 @@
-"""A restore gives an exact bucket the keys that it lacks, and leaves all others alone."""
+"""A restore adds the missing keys to a strongly consistent bucket, and leaves all others alone."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ async def backup_after(*commands, hours=0):
         return exact_packets(cluster)
 
 
-async def members(one, key="set"):
-    return sorted((await until_served(one, "n2", "SMEMBERS", key)).split()[2::2])
+async def members(cluster, key="set"):
+    return sorted((await until_served(cluster, "n2", "SMEMBERS", key)).split()[2::2])
 
 
 def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
@@ -68,7 +68,7 @@ def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
             assert (await restore_exact(cluster, sent, "n3"))["kept"] == 5
             await at_rest(cluster)
             assert [records_at(cluster, name) for name in cluster.names] == [before] * 3
-            # A delete must hide the elements, whose stamps are ahead.
+            # A delete must hide the elements, whose timestamps are ahead of the clock.
             await call(cluster, "n2", "DEL", "hash")
             await call(cluster, "n2", "HSET", "hash", "g", "anew")
             assert await call(cluster, "n2", "HLEN", "hash") == b":1\r\n"
@@ -95,7 +95,7 @@ def test_a_deleted_collection_comes_back_without_its_later_elements(end):
     run(scenario())
 
 
-def test_a_large_collection_goes_on_after_an_interruption_and_only_then():
+def test_a_large_collection_is_resumed_only_after_an_interrupted_restore():
     async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
         assert len(sent) == 3
@@ -156,18 +156,18 @@ def test_a_delete_between_two_pieces_removes_only_the_earlier_ones():
     run(scenario())
 
 
-def test_a_restore_needs_a_majority_and_outlives_the_owner():
+def test_a_restore_needs_a_majority_and_survives_the_leaders_crash():
     async def scenario():
         sent = await backup_after(("SET", "key", "value"))
         async with exact_cluster(3) as cluster:
-            (owner,) = owners_of(cluster, b"key")
-            cluster.cut(owner)
+            (leader,) = owners_of(cluster, b"key")
+            cluster.cut(leader)
             with pytest.raises(Unavailable, match="majority"):
-                await restore_exact(cluster, sent, owner)
+                await restore_exact(cluster, sent, leader)
             await cluster.heal()
             await at_rest(cluster)
-            await restore_exact(cluster, sent, owner)
-            cluster.crash(owner)
+            await restore_exact(cluster, sent, leader)
+            cluster.crash(leader)
             assert await until_served(cluster, next(iter(cluster.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
 
     run(scenario())
@@ -179,8 +179,8 @@ def test_a_forwarded_restore_whose_reply_is_lost_may_have_been_applied(monkeypat
     async def scenario():
         sent = await backup_after(("SET", "key", "value"))
         async with exact_cluster(3) as cluster:
-            (owner,) = owners_of(cluster, b"key")
-            sender = next(name for name in cluster.names if name != owner)
+            (leader,) = owners_of(cluster, b"key")
+            sender = next(name for name in cluster.names if name != leader)
 
             async def cut_off_sender(*arguments):
                 cluster.cut(sender)
@@ -190,7 +190,7 @@ def test_a_forwarded_restore_whose_reply_is_lost_may_have_been_applied(monkeypat
             with pytest.raises(Unavailable, match=r"may have been applied$") as failure:
                 await restore_exact(cluster, sent, sender)
             assert failure.value.maybe_applied
-            assert await until_served(cluster, owner, "GET", "key") == b"$5\r\nvalue\r\n"
+            assert await until_served(cluster, leader, "GET", "key") == b"$5\r\nvalue\r\n"
 
     run(scenario())
 
@@ -230,22 +230,22 @@ def test_a_client_that_writes_during_a_restore_keeps_its_values():
 
 def packet(*sets, element=b""):
     name = digest.address_name(BUCKET, b"key") + element
-    return encode_items([(b"x" * 16, name, one) for one in sets], EXCHANGE)
+    return encode_items([(b"x" * 16, name, encoded) for encoded in sets], EXCHANGE)
 
 
-def test_a_bucket_of_the_other_kind_is_refused_by_name():
+def test_a_bucket_with_the_other_consistency_mode_is_refused_by_name():
     async def scenario():
         sent = packet(versions.event(b"", None, 1, 8, payload=b"v"))
         async with exact_cluster(1) as cluster:
-            told = await restoring_at(cluster, "n1").merge(sent)
-            assert (told["refused"], told["reasons"]) == (
+            result = await restoring_at(cluster, "n1").merge(sent)
+            assert (result["refused"], result["reasons"]) == (
                 1,
                 ["bucket '0' is strongly consistent here, but eventually consistent in the backup"],
             )
             assert await call(cluster, "n1", "DBSIZE") == b":0\r\n"
         async with Cluster(1) as cluster:
-            told = await restoring_at(cluster, "n1").write_strong(sent)
-            assert (told["refused"], told["reasons"]) == (
+            result = await restoring_at(cluster, "n1").write_strong(sent)
+            assert (result["refused"], result["reasons"]) == (
                 1,
                 ["bucket '0' is eventually consistent here, but strongly consistent in the backup"],
             )
@@ -254,7 +254,7 @@ def test_a_bucket_of_the_other_kind_is_refused_by_name():
     run(scenario())
 
 
-def test_records_that_no_exact_bucket_can_hold_are_refused():
+def test_records_that_no_strongly_consistent_bucket_can_hold_are_refused():
     async def scenario():
         first, second = (versions.event(b"", None, actor, 8, payload=b"v") for actor in (1, 7))
         async with exact_cluster(1) as cluster:
@@ -273,8 +273,8 @@ def test_records_that_no_exact_bucket_can_hold_are_refused():
     run(scenario())
 
 
-def from_backup(one, name):
-    disk = disk_of(one, name)
+def from_backup(cluster, name):
+    disk = disk_of(cluster, name)
     disk.open(f"{DIRECTORY}/{FROM_BACKUP}", create=True).close()
     return disk
 
@@ -286,7 +286,7 @@ def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
         async with exact_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "key", "old")
             await at_rest(cluster)
-            disk, life = from_backup(cluster, "n2"), bucket_at(cluster, "n2").hard_state.incarnation
+            disk, incarnation = from_backup(cluster, "n2"), bucket_at(cluster, "n2").hard_state.incarnation
             cluster.crash("n3")
             assert await until_served(cluster, "n1", "SET", "key", "new") == b"+OK\r\n"
             cluster.crash("n1")
@@ -299,7 +299,7 @@ def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
                 await cluster.restart(name, agreed=False)
             await cluster.pass_s(8)
             assert (await call(cluster, "n3", "GET", "key")).startswith(b"-UNAVAILABLE")
-            assert bucket_at(cluster, "n2").hard_state.incarnation == renewed != life
+            assert bucket_at(cluster, "n2").hard_state.incarnation == renewed != incarnation
             await cluster.restart("n1")
             assert await until_served(cluster, "n3", "GET", "key") == b"$3\r\nnew\r\n"
             await at_rest(cluster)
@@ -307,7 +307,7 @@ def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
     run(scenario())
 
 
-def test_all_nodes_from_a_backup_go_on_from_the_newest_copy():
+def test_a_cluster_restored_from_backups_continues_from_the_newest_copy():
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "gone", "old")

@@ -1,4 +1,4 @@
-"""Exact buckets beside the machinery of plain ones."""
+"""Strongly consistent buckets alongside the mechanisms of eventually consistent ones."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from tests.features.consistent.stories import at_rest, call, exact_cluster, reco
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
+def test_no_hint_repair_or_anti_entropy_can_write_to_a_strongly_consistent_bucket():
     async def scenario():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "k", "v")
-            await at_rest(one)
-            node, before = one.node("n2"), records_at(one, "n2")
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            await at_rest(cluster)
+            node, before = cluster.node("n2"), records_at(cluster, "n2")
             stray = versions.event(b"", None, 77, node.hybrid.mint(), payload=b"stray")
             named = [HashedKey.of(node.buckets.get(bucket), b"k") for bucket in (BUCKET, b"plain")]
-            statuses = node.store.merge_items([(one.digest, one.name, stray) for one in named])
+            statuses = node.store.merge_items([(key.digest, key.name, stray) for key in named])
             assert list(statuses) == [replica.INVALID, replica.MERGED]
-            await one.repair()
-            assert records_at(one, "n2") == before
-            assert await call(one, "n2", "GET", "k") == bulk(b"v")
+            await cluster.repair()
+            assert records_at(cluster, "n2") == before
+            assert await call(cluster, "n2", "GET", "k") == bulk(b"v")
 
     run(scenario())
 
 
-def test_an_exchange_does_not_bring_back_a_key_that_the_owner_has_removed():
+def test_anti_entropy_does_not_resurrect_a_key_that_the_leader_has_removed():
     async def scenario():
         async with exact_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
@@ -45,7 +45,7 @@ def test_an_exchange_does_not_bring_back_a_key_that_the_owner_has_removed():
     run(scenario())
 
 
-def test_an_idle_exact_bucket_stores_nothing():
+def test_an_idle_strongly_consistent_bucket_writes_nothing():
     async def scenario():
         async with exact_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
@@ -58,7 +58,7 @@ def test_an_idle_exact_bucket_stores_nothing():
     run(scenario())
 
 
-def test_a_bucket_with_keys_stays_plain_while_a_member_without_data_is_down():
+def test_a_bucket_with_keys_is_not_converted_while_a_member_without_data_is_down():
     async def scenario():
         async with Cluster(4, spares=1, engine="log") as cluster:
             await cluster.set("n1", b"k", b"v")
@@ -74,7 +74,7 @@ def test_a_bucket_with_keys_stays_plain_while_a_member_without_data_is_down():
     run(scenario())
 
 
-def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
+def test_a_new_strongly_consistent_bucket_names_the_member_that_it_waits_for():
     """The member has died right after the change."""
 
     async def scenario():

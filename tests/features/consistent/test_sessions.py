@@ -1,4 +1,4 @@
-"""A talk ends with a reason whenever it cannot go on."""
+"""A replica session that cannot continue ends with a reason."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ from tests.node.cluster import BUCKET, run
         (Round(5, []), "the session has ended"),
     ],
 )
-def test_a_message_that_makes_no_sense_is_refused_and_disturbs_nobody(message, reason):
+def test_an_invalid_message_is_refused_without_side_effects(message, reason):
     async def scenario():
         async with exact_cluster(3) as cluster:
-            heard = []
-            bucket_at(cluster, "n1").sessions.begin("n2", heard.append).send(message)
-            await cluster.wait_until(lambda: bool(heard))
-            assert isinstance(heard[0], End)
-            assert reason in heard[0].reason
+            replies = []
+            bucket_at(cluster, "n1").sessions.begin("n2", replies.append).send(message)
+            await cluster.wait_until(lambda: bool(replies))
+            assert isinstance(replies[0], End)
+            assert reason in replies[0].reason
             assert is_at_rest(cluster)
 
     run(scenario())
 
 
-def test_a_broken_link_ends_the_open_talks():
+def test_a_broken_link_ends_the_open_sessions():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            heard, talks = [], bucket_at(cluster, "n1").sessions
-            talks.begin("n2", heard.append).send(Poll(BUCKET, [0]))
-            await cluster.wait_until(lambda: bool(heard))
+            replies, sessions = [], bucket_at(cluster, "n1").sessions
+            sessions.begin("n2", replies.append).send(Poll(BUCKET, [0]))
+            await cluster.wait_until(lambda: bool(replies))
             await cluster.isolate("n1", "n2")
-            assert [type(message) for message in heard] == [PollReply, End]
-            assert not [node for node, _ in talks.open if node == "n2"]
+            assert [type(message) for message in replies] == [PollReply, End]
+            assert not [node for node, _ in sessions.open if node == "n2"]
 
     run(scenario())

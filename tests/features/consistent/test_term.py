@@ -1,4 +1,4 @@
-"""An owner answers only with its majority, and changes its voters with the layout."""
+"""A leader replies only once its majority has confirmed, and changes its voters with the layout."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from tests.features.consistent.stories import (
 from tests.node.cluster import BUCKET, run
 
 
-def test_a_write_takes_one_round_trip_at_the_owner_and_so_does_a_read():
+def test_a_write_or_read_takes_one_round_trip_at_the_leader():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            (owner,) = owners_of(cluster, b"k")
+            (leader,) = owners_of(cluster, b"k")
             cluster.delay = lambda: 0.02
             for words in (
                 "SET k 1",
@@ -39,24 +39,24 @@ def test_a_write_takes_one_round_trip_at_the_owner_and_so_does_a_read():
                 "SMEMBERS {k}s",
             ):
                 began = cluster.loop.time()
-                assert not (await call(cluster, owner, *words.split())).startswith(b"-")
+                assert not (await call(cluster, leader, *words.split())).startswith(b"-")
                 assert 0.02 < cluster.loop.time() - began < 0.05, words
 
     run(scenario())
 
 
-def test_a_write_that_only_the_old_owner_has_is_taken_back():
+def test_a_write_that_only_the_old_leader_has_is_rolled_back():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
-            await call(cluster, owner, "SET", "k", "confirmed")
-            cluster.cut(owner)
-            assert UNKNOWN in await call(cluster, owner, "MSET", "k", "lost", "{k}new", "lost")
+            leader, second, _ = replicas_of(cluster, b"k")
+            await call(cluster, leader, "SET", "k", "confirmed")
+            cluster.cut(leader)
+            assert UNKNOWN in await call(cluster, leader, "MSET", "k", "lost", "{k}new", "lost")
             assert await until_served(cluster, second, "GET", "k") == bulk(b"confirmed")
             await cluster.heal()
             await at_rest(cluster)
             assert (
-                await call(cluster, owner, "MGET", "k", "{k}new")
+                await call(cluster, leader, "MGET", "k", "{k}new")
                 == b"*2\r\n" + bulk(b"confirmed") + b"$-1\r\n"
             )
 
@@ -120,13 +120,13 @@ def test_the_number_of_replicas_changes(before, after):
     run(scenario())
 
 
-def test_a_deleted_collection_stays_deleted_under_an_owner_whose_clock_is_behind():
+def test_a_deleted_collection_stays_deleted_under_a_leader_whose_clock_is_behind():
     async def scenario():
         async with exact_cluster(3) as cluster:
-            owner, second, _ = replicas_of(cluster, b"k")
+            leader, second, _ = replicas_of(cluster, b"k")
             cluster.set_clocks(1)
-            await call(cluster, owner, "SADD", "k", "old")
-            cluster.crash(owner)
+            await call(cluster, leader, "SADD", "k", "old")
+            cluster.crash(leader)
             cluster.set_clocks(0)
             assert await until_served(cluster, second, "DEL", "k") == b":1\r\n"
             assert await call(cluster, second, "SADD", "k", "new") == b":1\r\n"
@@ -135,7 +135,7 @@ def test_a_deleted_collection_stays_deleted_under_an_owner_whose_clock_is_behind
     run(scenario())
 
 
-def test_exactly_one_client_gets_a_lock_in_a_split():
+def test_exactly_one_client_gets_a_lock_during_a_network_partition():
     async def scenario():
         async with exact_cluster(5) as cluster:
             for name in ("n1", "n2"):
@@ -153,13 +153,13 @@ def test_exactly_one_client_gets_a_lock_in_a_split():
 def test_writes_that_come_during_a_slow_sync_share_the_next_round():
     async def scenario():
         async with exact_cluster(3, engine="log") as cluster:
-            (owner,), term = owners_of(cluster, b"k"), term_of(cluster, b"k")
+            (leader,), term = owners_of(cluster, b"k"), term_of(cluster, b"k")
             for life in cluster.lives.values():
                 life.worker.delay_s = 0.3
-            await call(cluster, owner, "SET", "k", 0)
+            await call(cluster, leader, "SET", "k", 0)
             before, writes = term._sent_round, []
             for _ in range(10):
-                writes.append(asyncio.ensure_future(call(cluster, owner, "INCR", "k")))
+                writes.append(asyncio.ensure_future(call(cluster, leader, "INCR", "k")))
                 await asyncio.sleep(0.025)
             assert await asyncio.gather(*writes) == [b":%d\r\n" % number for number in range(1, 11)]
             assert term._sent_round == before + 2

@@ -1,4 +1,4 @@
-"""The choice of a source, as claims about all small clusters."""
+"""The choice of a new leader's source copy, checked exhaustively for small clusters."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ FIRST, SECOND = Ballot(1, "a", 0), Ballot(2, "b", 0)
 
 
 def voters(*sets):
-    return tuple(tuple(Voter(node, 1) for node in one) for one in sets)
+    return tuple(tuple(Voter(node, 1) for node in nodes) for nodes in sets)
 
 
-def copy(timestamp, sets=("abc",), *, ballot=FIRST, condition=INTACT, life=1):
-    return Copy(life, NO_BALLOT, Position(ballot, timestamp, voters(*sets)), condition, 0, "")
+def copy(timestamp, sets=("abc",), *, ballot=FIRST, condition=INTACT, incarnation=1):
+    return Copy(incarnation, NO_BALLOT, Position(ballot, timestamp, voters(*sets)), condition, 0, "")
 
 
 @pytest.mark.parametrize("nodes", ["a", "ab", "abc", "abcd"])
 def test_a_source_has_every_write_that_a_majority_had(nodes):
-    """A replica that has lost its disk is at the start again, with another life."""
+    """A replica that has lost its disk starts empty, with a new incarnation."""
     states = [(timestamp, fate) for timestamp in (1, 2, 3) for fate in (INTACT, MIXED, "wiped")]
     found = 0
     for had in product(states, repeat=len(nodes)):
@@ -56,11 +56,11 @@ def test_a_source_has_every_write_that_a_majority_had(nodes):
     assert found
 
 
-def test_a_higher_ballot_beats_a_later_stamp():
+def test_a_higher_ballot_beats_a_later_timestamp():
     assert source_of({"a": copy(900), "b": copy(1, ballot=SECOND)}, "a") == "b"
 
 
-def test_of_equal_copies_the_own_one_is_taken():
+def test_the_local_copy_is_preferred_among_equal_ones():
     assert source_of({"a": copy(5), "b": copy(5), "c": copy(5)}, "b") == "b"
 
 
@@ -79,10 +79,10 @@ def test_half_is_no_majority_and_no_voters_have_none():
 def test_the_last_resort_is_the_latest_copy_that_is_not_incomplete():
     copies = {"a": copy(9, condition=INCOMPLETE), "b": copy(7, condition=MIXED), "c": copy(5)}
     assert last_resort(copies, "a") == "b"
-    assert last_resort(copies | {"b": copy(7, condition=UNVERIFIED, life=2)}, "c") == "b"
+    assert last_resort(copies | {"b": copy(7, condition=UNVERIFIED, incarnation=2)}, "c") == "b"
 
 
-def test_a_mixed_copy_with_all_confirmed_writes_comes_before_a_later_doubted_copy():
+def test_a_mixed_copy_with_all_confirmed_writes_beats_a_later_unverified_copy():
     copies = {"a": copy(9, condition=UNVERIFIED), "b": copy(7, condition=MIXED), "c": copy(5)}
     assert last_resort(copies, "a") == "b"
     assert last_resort(copies | {"c": copy(9, condition=UNVERIFIED)}, "a") == "a"

@@ -31,11 +31,11 @@ TOGETHER = BucketProperties(together=True, partition=1)
 
 
 class Replica:
-    """A participant, with fakes for its links, syncs, pacing and strongly consistent service.
+    """A participant, with fakes for its links, fsyncs, throttle and strongly consistent service.
 
     Attributes:
         orders: The orders that it has sent to other nodes, with "push" for a push of records.
-        answer: Gives a reply in place of the recipient of such an order, or None.
+        answer: Returns a reply in place of the recipient of such an order, or None.
     """
 
     def __init__(self, node, layout, others):
