@@ -1,4 +1,4 @@
-"""Lanes: many connections' input taken in one call, the RESP kernel and its plain twin."""
+"""Client buffers (lanes) and their ready queue, which parse the input of many connections in one call."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "ref
 PREFIX = b"\x010"
 
 
-class Station:
-    """A line of lanes, and how often it called for a turn."""
+class Server:
+    """A ready queue with its client buffers, and the number of times that it has requested a turn."""
 
     def __init__(self, twin: Any, count: int) -> None:
         self.twin = twin
@@ -48,52 +48,52 @@ class Station:
 
 
 @TWINS
-def test_lanes_with_input_stand_in_line_once_and_wake_once(twin: Any) -> None:
-    """However many pieces arrive, one turn is due and every lane is met once."""
-    station = Station(twin, 3)
-    station.lanes[2].receive(b"GET a\r\n")
-    station.lanes[0].receive(b"SET a ")
-    station.lanes[0].receive(b"1\r\nGET a\r\n")
-    assert station.wakes == 1
-    assert station.take() == ([2, 0], [1, 3], [], 23)
-    assert len(station.line) == 0
-    station.lanes[1].receive(b"GET b\r\nPING\r\n")
-    assert station.wakes == 2
-    assert station.take() == ([1], [1], [(1, twin.COMMAND)], 13)
-    assert station.lanes[1].arguments == [b"PING"]
+def test_lanes_with_input_are_queued_once_and_wake_the_server_once(twin: Any) -> None:
+    """However many pieces arrive, one turn is scheduled and each lane is visited once."""
+    server = Server(twin, 3)
+    server.lanes[2].receive(b"GET a\r\n")
+    server.lanes[0].receive(b"SET a ")
+    server.lanes[0].receive(b"1\r\nGET a\r\n")
+    assert server.wakes == 1
+    assert server.take() == ([2, 0], [1, 3], [], 23)
+    assert len(server.line) == 0
+    server.lanes[1].receive(b"GET b\r\nPING\r\n")
+    assert server.wakes == 2
+    assert server.take() == ([1], [1], [(1, twin.COMMAND)], 13)
+    assert server.lanes[1].arguments == [b"PING"]
 
 
 @TWINS
-def test_a_lane_that_is_not_plain_is_left_to_its_owner(twin: Any) -> None:
-    """In MULTI, before AUTH, while blocked: nothing is pulled."""
-    station = Station(twin, 2)
-    station.lanes[0].is_fast = False
-    for lane in station.lanes:
+def test_a_lane_off_the_fast_path_is_left_to_its_owner(twin: Any) -> None:
+    """In MULTI, before AUTH, or while the client is blocked, nothing is pulled."""
+    server = Server(twin, 2)
+    server.lanes[0].is_fast = False
+    for lane in server.lanes:
         lane.receive(b"GET a\r\n")
-    assert station.take() == ([1], [1], [(0, twin.SKIPPED)], 14)
-    assert station.lanes[0].buffered() == 7
+    assert server.take() == ([1], [1], [(0, twin.SKIPPED)], 14)
+    assert server.lanes[0].buffered() == 7
 
 
 @TWINS
-def test_one_lane_s_error_is_not_another_s(twin: Any) -> None:
+def test_a_protocol_error_affects_only_its_own_lane(twin: Any) -> None:
     """Operations before the error are in the batch, and so are those of others."""
-    station = Station(twin, 3)
-    station.lanes[0].receive(b"GET a\r\n*x\r\n")
-    station.lanes[1].receive(b"*1\r\n$4\r\nPI")
-    station.lanes[2].receive(b"GET b\r\n" * 3)
-    owners, stops, others, _ = station.take(operations_max=2)
+    server = Server(twin, 3)
+    server.lanes[0].receive(b"GET a\r\n*x\r\n")
+    server.lanes[1].receive(b"*1\r\n$4\r\nPI")
+    server.lanes[2].receive(b"GET b\r\n" * 3)
+    owners, stops, others, _ = server.take(operations_max=2)
     assert (owners, stops) == ([0, 2], [1, 3])
     assert others == [(0, "Protocol error: invalid multibulk length"), (2, twin.BATCH_FULL)]
 
 
 @TWINS
-def test_a_deaf_lane_drops_and_says_so(twin: Any) -> None:
-    """After a protocol error what the client still sends costs nothing."""
-    station = Station(twin, 1)
-    lane = station.lanes[0]
+def test_a_lane_that_ignores_input_drops_it_and_records_that(twin: Any) -> None:
+    """After a protocol error, further input from the client costs nothing."""
+    server = Server(twin, 1)
+    lane = server.lanes[0]
     lane.ignores_input = True
     lane.receive(b"GET a\r\n")
-    assert (lane.dropped, lane.buffered(), len(station.line), station.wakes) == (True, 0, 0, 0)
+    assert (lane.dropped, lane.buffered(), len(server.line), server.wakes) == (True, 0, 0, 0)
 
 
 pieces = st.sampled_from(
@@ -112,55 +112,55 @@ pieces = st.sampled_from(
 @given(
     st.lists(st.tuples(st.integers(0, 3), pieces), max_size=20), st.sets(st.integers(0, 3)), st.integers(0, 3)
 )
-def test_twins_take_alike(sent: list[tuple[int, bytes]], aside: set[int], operations_max: int) -> None:
-    stations = [Station(native, 4), Station(reference, 4)]
-    for station in stations:
-        for number in aside:
-            station.lanes[number].is_fast = False
+def test_twins_take_alike(sent: list[tuple[int, bytes]], slow_lanes: set[int], operations_max: int) -> None:
+    servers = [Server(native, 4), Server(reference, 4)]
+    for server in servers:
+        for number in slow_lanes:
+            server.lanes[number].is_fast = False
         for number, piece in sent:
-            station.lanes[number].receive(piece)
+            server.lanes[number].receive(piece)
     for _ in range(3):
-        assert stations[0].take(operations_max) == stations[1].take(operations_max)
-        for station in stations:
-            for lane in station.lanes:
+        assert servers[0].take(operations_max) == servers[1].take(operations_max)
+        for server in servers:
+            for lane in server.lanes:
                 lane.enlist()
-    assert stations[0].wakes == stations[1].wakes
+    assert servers[0].wakes == servers[1].wakes
 
 
 @TWINS
-def test_a_line_tells_when_the_last_lane_missing_has_come(twin: Any) -> None:
-    """A turn waits for those who are about to speak, and not a moment longer."""
-    station = Station(twin, 4)
-    station.lanes[0].receive(b"GET a\r\n")
-    station.line.expect(station.lanes[:3])
-    station.line.expect(station.lanes[2:3])
-    assert station.line.missing == 2
-    station.lanes[3].receive(b"GET a\r\n")
-    station.lanes[2].receive(b"GET a\r\n")
-    assert (station.line.missing, station.completions) == (1, 0)
-    station.lanes[1].receive(b"GET a\r\n")
-    assert (station.line.missing, station.completions, len(station.line)) == (0, 1, 4)
+def test_the_queue_reports_when_the_last_expected_lane_has_input(twin: Any) -> None:
+    """A turn waits for the clients that are about to send, and no longer."""
+    server = Server(twin, 4)
+    server.lanes[0].receive(b"GET a\r\n")
+    server.line.expect(server.lanes[:3])
+    server.line.expect(server.lanes[2:3])
+    assert server.line.missing == 2
+    server.lanes[3].receive(b"GET a\r\n")
+    server.lanes[2].receive(b"GET a\r\n")
+    assert (server.line.missing, server.completions) == (1, 0)
+    server.lanes[1].receive(b"GET a\r\n")
+    assert (server.line.missing, server.completions, len(server.line)) == (0, 1, 4)
 
 
 @TWINS
-def test_the_only_lane_expected_is_told_of_once(twin: Any) -> None:
-    """As the first of its turn: nothing was waiting for it."""
-    station = Station(twin, 1)
-    station.line.expect(station.lanes)
-    station.lanes[0].receive(b"GET a\r\n")
-    assert (station.wakes, station.completions, station.line.missing) == (1, 0, 0)
+def test_a_single_expected_lane_causes_a_wake_but_no_completion(twin: Any) -> None:
+    """It is the first lane of its turn, so nothing was waiting for it."""
+    server = Server(twin, 1)
+    server.line.expect(server.lanes)
+    server.lanes[0].receive(b"GET a\r\n")
+    assert (server.wakes, server.completions, server.line.missing) == (1, 0, 0)
 
 
 @TWINS
-def test_a_turn_expects_nobody_whom_the_one_before_expected(twin: Any) -> None:
-    station = Station(twin, 3)
-    station.line.expect(station.lanes[:2])
-    station.lanes[2].receive(b"GET a\r\n")
-    assert station.line.take() == station.lanes[2:]
-    assert station.line.missing == 0
-    station.lanes[2].receive(b"GET a\r\n")
-    station.lanes[0].receive(b"GET a\r\n")
-    assert (station.line.missing, station.completions) == (0, 0)
+def test_take_clears_the_expected_lanes(twin: Any) -> None:
+    server = Server(twin, 3)
+    server.line.expect(server.lanes[:2])
+    server.lanes[2].receive(b"GET a\r\n")
+    assert server.line.take() == server.lanes[2:]
+    assert server.line.missing == 0
+    server.lanes[2].receive(b"GET a\r\n")
+    server.lanes[0].receive(b"GET a\r\n")
+    assert (server.line.missing, server.completions) == (0, 0)
 
 
 @given(
@@ -169,32 +169,31 @@ def test_a_turn_expects_nobody_whom_the_one_before_expected(twin: Any) -> None:
     )
 )
 def test_twins_expect_alike(steps: list[tuple[str, int]]) -> None:
-    stations = [Station(native, 4), Station(reference, 4)]
+    servers = [Server(native, 4), Server(reference, 4)]
     for step, number in steps:
-        for station in stations:
+        for server in servers:
             if step == "expect":
-                station.line.expect(station.lanes[number:])
+                server.line.expect(server.lanes[number:])
             elif step == "enlist":
-                station.lanes[number].enlist()
+                server.lanes[number].enlist()
             elif step == "take":
-                station.line.take()
+                server.line.take()
             else:
-                station.line.forget()
+                server.line.forget()
         seen = [
-            (station.line.missing, len(station.line), station.wakes, station.completions)
-            for station in stations
+            (server.line.missing, len(server.line), server.wakes, server.completions) for server in servers
         ]
         assert seen[0] == seen[1]
 
 
 @TWINS
-def test_a_line_holds_lanes_only(twin: Any) -> None:
-    """Checked before anything is read as a lane."""
+def test_take_fast_accepts_only_lanes(twin: Any) -> None:
+    """The type is checked before the object is accessed as a lane."""
     with pytest.raises((TypeError, AttributeError)):
         twin.take_fast([object()], batch_class(twin)(1, 1), 1, twin.Runs())
 
 
-def test_a_native_line_expects_lanes_only() -> None:
+def test_the_native_queue_and_buffer_check_their_argument_types() -> None:
     lanes: Any = [object()]
     with pytest.raises(TypeError):
         native.ReadyQueue(int, int).expect(lanes)

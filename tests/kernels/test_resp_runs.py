@@ -1,4 +1,4 @@
-"""Runs: what many connections sent to one batch is answered in one call; the RESP kernel and its twin."""
+"""The runs of many connections in one batch are answered in one call, by the RESP kernel and its twin."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ class Transport:
 
 @pytest.fixture
 def pairs() -> Iterator[Pairs]:
-    made = [socket.socketpair() for _ in range(3)]
-    yield made
-    for pair in made:
+    socket_pairs = [socket.socketpair() for _ in range(3)]
+    yield socket_pairs
+    for pair in socket_pairs:
         for end in pair:
             end.close()
 
 
 def lanes_of(twin: Any, count: int, pairs: Pairs | None = None) -> list[Any]:
-    """Lanes that wait, numbered; with sockets where there are some."""
-    line = twin.ReadyQueue(int, int)
+    """Numbered lanes that wait for replies, with sockets if ``pairs`` is given."""
+    queue = twin.ReadyQueue(int, int)
     lanes = [twin.ClientBuffer(1 << 20, 1 << 20) for _ in range(count)]
     for number, lane in enumerate(lanes):
-        lane.attach(number, line)
+        lane.attach(number, queue)
         lane.is_fast = True
         lane.wait()
         lane.transport = Transport()
@@ -70,20 +70,20 @@ def runs_of(twin: Any, lanes: list[Any], stops: list[int]) -> Any:
 
 
 def writes(twin: Any, count: int) -> Any:
-    """A batch of as many SETs that went well."""
+    """A batch of ``count`` successful SETs."""
     return answered(twin, [(1, 0, 0, 0)] * count, b"")
 
 
 def reads(twin: Any, values: list[bytes]) -> Any:
-    """A batch of GETs that have found these."""
+    """A batch of GETs that have found these values."""
     starts = [sum(map(len, values[:number])) for number in range(len(values))]
     items = [(0, 0, start, len(value)) for start, value in zip(starts, values, strict=True)]
     return answered(twin, items, b"".join(values))
 
 
 @TWINS
-def test_each_run_goes_to_its_socket_and_its_lane_goes_on(twin: Any, pairs: Pairs) -> None:
-    """All replies of a turn in one call, and no call more for the connections that answered them."""
+def test_each_run_is_sent_to_its_socket_and_its_lane_resumes(twin: Any, pairs: Pairs) -> None:
+    """One call sends all replies of a turn, and the answered connections need no further call."""
     lanes = lanes_of(twin, 3, pairs)
     lanes[1].resp3 = True
     runs = runs_of(twin, lanes, [1, 3, 4])
@@ -105,8 +105,8 @@ def test_some_runs_are_answered_and_the_others_wait(twin: Any, pairs: Pairs) -> 
 
 
 @TWINS
-def test_a_lane_that_needs_attention_is_its_owner_s(twin: Any, pairs: Pairs) -> None:
-    """It may have to close, or has more to run: it is answered, and then looked at."""
+def test_a_lane_that_needs_attention_is_returned_to_its_owner(twin: Any, pairs: Pairs) -> None:
+    """It may have to close, or have more commands. Its reply is sent first."""
     lanes = lanes_of(twin, 3, pairs)
     lanes[1].needs_attention = True
     assert runs_of(twin, lanes, [1, 2, 3]).answer(range(3), writes(twin, 3)) == (3, 15, [], [1], [])
@@ -116,7 +116,7 @@ def test_a_lane_that_needs_attention_is_its_owner_s(twin: Any, pairs: Pairs) -> 
 
 @TWINS
 def test_a_lane_that_does_not_wait_stays_as_it_is(twin: Any) -> None:
-    """Answered within its turn; a lane that was not plain, of a client in MULTI, does not become so."""
+    """It was answered within its turn. A lane off the fast path, such as one in MULTI, stays off it."""
     lanes = lanes_of(twin, 2)
     lanes[0].waiting = lanes[1].waiting = False
     lanes[1].is_fast = True
@@ -125,7 +125,7 @@ def test_a_lane_that_does_not_wait_stays_as_it_is(twin: Any) -> None:
 
 
 @TWINS
-def test_waiting_stirs_lanes_that_were_not_plain(twin: Any) -> None:
+def test_wait_flags_lanes_off_the_fast_path_as_needing_attention(twin: Any) -> None:
     lanes = lanes_of(twin, 2)
     lanes[0].is_fast, lanes[1].is_fast = True, False
     runs_of(twin, lanes, [1, 2]).wait()
@@ -136,8 +136,8 @@ def test_waiting_stirs_lanes_that_were_not_plain(twin: Any) -> None:
 
 
 @TWINS
-def test_without_a_straight_way_the_owner_sends(twin: Any, pairs: Pairs) -> None:
-    """A transport without a socket, one that is closing, and one that still holds bytes sent before."""
+def test_the_owner_sends_the_reply_if_a_direct_write_is_impossible(twin: Any, pairs: Pairs) -> None:
+    """The cases: a transport without a socket, one that is closing, and one with earlier unsent bytes."""
     lanes = lanes_of(twin, 3, pairs)
     lanes[0].descriptor = -1
     lanes[1].transport.closing = True
@@ -150,8 +150,8 @@ def test_without_a_straight_way_the_owner_sends(twin: Any, pairs: Pairs) -> None
 
 
 @TWINS
-def test_a_socket_without_room_takes_a_part_and_never_blocks(twin: Any, pairs: Pairs) -> None:
-    """A client that does not read must not stop the others, blocking socket or not."""
+def test_a_full_socket_takes_part_of_the_reply_and_never_blocks(twin: Any, pairs: Pairs) -> None:
+    """A client that does not read must not stall the others, even with a blocking socket."""
     lanes = lanes_of(twin, 3, pairs)
     big = bytes(1 << 22)
     replies = [b"$1\r\na\r\n", b"$%d\r\n%b\r\n" % (len(big), big), b"$1\r\nc\r\n"]
@@ -162,13 +162,13 @@ def test_a_socket_without_room_takes_a_part_and_never_blocks(twin: Any, pairs: P
     assert sent + len(rest) == sum(map(len, replies))
     assert replies[1].endswith(rest)
     assert pairs[2][1].recv(100) == replies[2]
-    # Full by now: nothing more is taken.
+    # The socket is now full, and takes nothing more.
     assert runs.answer([1], batch) == (1, 0, [(1, replies[1])], [], [])
 
 
 @TWINS
 def test_encrypted_replies_stay_in_order(twin: Any, pairs: Pairs) -> None:
-    """What the socket does not take is encrypted already: the transport sends that and nothing else."""
+    """What the socket does not take is already encrypted, so the transport must send exactly those bytes."""
     lanes = lanes_of(twin, 3, pairs)
     big = bytes(1 << 22)
     replies = [b"$1\r\na\r\n", b"$%d\r\n%b\r\n" % (len(big), big), b"$1\r\nc\r\n"]
@@ -182,14 +182,14 @@ def test_encrypted_replies_stay_in_order(twin: Any, pairs: Pairs) -> None:
     taken = b"".join(iter(lambda: pairs[1][1].recv(1 << 20), b""))
     assert taken
     assert taken + lanes[1].transport.written == b"<" + replies[1] + b">"
-    # As long as that waits, whatever follows goes the same way, unencrypted so far.
+    # While those bytes are unsent, later replies go to the owner, still unencrypted.
     lanes[1].transport.unsent = 1
     assert runs.answer([1], batch) == (1, 0, [(1, replies[1])], [], [])
 
 
 @TWINS
-def test_a_socket_that_is_gone_is_reported_and_raises_no_signal(twin: Any, pairs: Pairs) -> None:
-    """The transport meets the error again when it sends the rest."""
+def test_a_closed_socket_is_reported_and_raises_no_signal(twin: Any, pairs: Pairs) -> None:
+    """The transport gets the same error when it sends the rest."""
     lanes = lanes_of(twin, 3, pairs)
     pairs[0][1].close()
     pairs[1][0].close()
@@ -201,7 +201,7 @@ def test_a_socket_that_is_gone_is_reported_and_raises_no_signal(twin: Any, pairs
 @TWINS
 @pytest.mark.parametrize("size", [16373, 16374, 16375, 16376, 1 << 17])
 def test_replies_of_any_length_are_whole(twin: Any, size: int, pairs: Pairs) -> None:
-    """Around what the kernel writes on its stack."""
+    """The sizes are around that of the kernel's stack buffer."""
     lanes = lanes_of(twin, 2, pairs[:2])
     lanes[1].descriptor = -1
     value = bytes(range(256)) * (size // 256 + 1)
@@ -217,7 +217,7 @@ def test_replies_of_any_length_are_whole(twin: Any, size: int, pairs: Pairs) -> 
 
 @TWINS
 def test_bad_answers_are_refused_before_anything_is_sent(twin: Any, pairs: Pairs) -> None:
-    """The first lanes have not been answered when the last one cannot be."""
+    """If the last lane cannot be answered, the first ones have not been answered either." """
     lanes = lanes_of(twin, 3, pairs)
     runs = runs_of(twin, lanes, [1, 2, 3])
     good = writes(twin, 3)
@@ -242,7 +242,7 @@ def test_bad_answers_are_refused_before_anything_is_sent(twin: Any, pairs: Pairs
 
 @TWINS
 def test_a_run_with_an_error_in_it_is_left_to_its_owner(twin: Any, pairs: Pairs) -> None:
-    """Errors, and commands to be run again, need Python: the lane waits, and the others go on."""
+    """Errors and retried commands need Python, so that lane waits while the others continue."""
     lanes = lanes_of(twin, 3, pairs)
     for status in (columns.AGAIN, columns.LIMIT, columns.CLOCK, columns.FAILED):
         batch = answered(twin, [(1, 0, 0, 0), (1, 0, 0, 0), (0, status, 0, 0), (1, 0, 0, 0)], b"")
@@ -277,7 +277,7 @@ def test_twins_answer_alike(
     spans: list[tuple[int, bool, bool]],
     data: st.DataObject,
 ) -> None:
-    """Whatever a batch holds, and whichever of its runs are answered."""
+    """They agree for any batch content, and any selection of runs."""
     numbers = data.draw(st.lists(st.integers(-1, len(spans)), unique=True) | st.just(range(len(spans))))
     seen = []
     for twin in (native, reference):
@@ -286,13 +286,13 @@ def test_twins_answer_alike(
             lane.resp3, lane.needs_attention = resp3, needs_attention
         runs = runs_of(twin, lanes, [stop for stop, _, _ in spans])
         batch = answered(twin, operations, values)
-        given_ = outcome(lambda: runs.answer(numbers, batch))  # noqa: B023
-        seen.append((given_, [(lane.is_fast, lane.waiting) for lane in lanes]))
+        result = outcome(lambda: runs.answer(numbers, batch))  # noqa: B023
+        seen.append((result, [(lane.is_fast, lane.waiting) for lane in lanes]))
     assert seen[0] == seen[1]
 
 
 @pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
-def test_held_replies_leave_with_the_next_one_or_at_uncork(twin) -> None:
+def test_corked_replies_are_sent_with_the_next_one_or_at_uncork(twin) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         socket.create_connection(server.getsockname()) as client,

@@ -21,16 +21,16 @@ A, B, C, D = (NodeId(name) for name in ("amber", "birch", "cedar", "dogwood"))
 def nodes_of(
     count: int, *, hosts: int = 0, zones: int = 1, capacities: tuple[int, ...] = (100,)
 ) -> tuple[LayoutNode, ...]:
-    """``count`` nodes, dealt to ``hosts`` (0: one each), and these to ``zones``."""
-    places = [number % hosts if hosts else number for number in range(count)]
+    """``count`` nodes, assigned round-robin to ``hosts`` (0: one host each), and those to ``zones``."""
+    host_numbers = [number % hosts if hosts else number for number in range(count)]
     return tuple(
         LayoutNode(
             NodeId(f"n{number:03}"),
-            f"h{at}" if hosts else "",
-            f"z{at % zones}",
+            f"h{host_number}" if hosts else "",
+            f"z{host_number % zones}",
             capacities[number % len(capacities)],
         )
-        for number, at in enumerate(places)
+        for number, host_number in enumerate(host_numbers)
     )
 
 
@@ -61,7 +61,7 @@ def distinct(layout: Layout, labels: list[str]) -> list[int]:
 
 @st.composite
 def clusters(draw: st.DrawFn, *, nodes_max: int = 9) -> tuple[LayoutNode, ...]:
-    """Nodes with labels and capacities; a host is in one zone, and some nodes are hosts of their own."""
+    """Nodes with labels and capacities. Each host is in one zone, and some nodes have no host label."""
     count = draw(st.integers(1, nodes_max))
     zone_of_host = draw(st.lists(st.integers(0, 3), min_size=nodes_max, max_size=nodes_max))
     names = draw(st.lists(st.integers(0, 99), min_size=count, max_size=count, unique=True))
@@ -92,7 +92,7 @@ def zones_of(layout: Layout) -> list[str]:
 
 
 def gained_by(before: Layout, after: Layout) -> dict[NodeId, int]:
-    """How many partitions come to each node that gets any."""
+    """The number of partitions that each node gains, for the nodes that gain any."""
     return {node: len(partitions) for node, partitions in gains(before, after, after.replicas).items()}
 
 
@@ -104,9 +104,9 @@ def join(node: NodeId, **more: object) -> LayoutChange:
     return msgspec.structs.replace(LayoutChange("join", node), **more)
 
 
-def member(name: str = "amber", **facts: object) -> Member:
-    given_facts = {"directory": 1, "incarnation": 1, "actor": 7, "host": "h1", "zone": "z1", **facts}
-    return Member(NodeId(name), **given_facts)  # type: ignore[arg-type]
+def member(name: str = "amber", **overrides: object) -> Member:
+    fields = {"directory": 1, "incarnation": 1, "actor": 7, "host": "h1", "zone": "z1", **overrides}
+    return Member(NodeId(name), **fields)  # type: ignore[arg-type]
 
 
 def removed(table: MemberTable, name: str = "amber", **seen: bool) -> Member:

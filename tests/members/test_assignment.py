@@ -1,4 +1,4 @@
-"""Placement: where replicas go, how even that is, and how little moves."""
+"""The balanced assignment: where replicas go, how even the load is, and how little data moves."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ SHAPES = {
 }
 
 EVEN = sorted(set(SHAPES) - {"uneven zones"})
-"""Shapes whose labels do not stand in the way of the capacities."""
+"""Shapes whose host and zone labels allow a load in proportion to capacity."""
 
 
 def shares_of(layout: Layout) -> list[int]:
-    """What each node should hold, rounding as it was rounded."""
+    """The fair share of each node, rounded in the same direction as in the layout."""
     bounds = SpreadBounds.of(layout.nodes, layout.width)
     return fair_shares(layout.nodes, layout.partitions, bounds, layout.held()[0].tolist())
 
 
 @pytest.mark.parametrize("nodes", SHAPES.values(), ids=SHAPES)
-def test_replicas_are_on_distinct_nodes_hosts_and_zones_as_far_as_there_are_enough(
+def test_replicas_are_on_distinct_nodes_hosts_and_zones_where_possible(
     nodes: tuple[LayoutNode, ...],
 ) -> None:
-    """One machine or one zone that fails takes as few replicas of a partition as possible."""
+    """The failure of one machine or zone loses as few replicas of a partition as possible."""
     layout = layout_of(nodes, 1024)
     assert min(distinct(layout, list(layout.names))) == 3
     assert min(distinct(layout, hosts_of(layout))) == min(3, len(set(hosts_of(layout))))
@@ -62,7 +62,7 @@ def test_replicas_are_on_distinct_nodes_hosts_and_zones_as_far_as_there_are_enou
 def test_every_placement_is_as_spread_and_as_even_as_labels_allow(
     nodes: tuple[LayoutNode, ...], partitions: int, replicas: int
 ) -> None:
-    """Loads always meet the shares, which is possible whatever the labels: a share is a flow's."""
+    """Loads always equal the fair shares, which are feasible for any labels because they come from a flow."""
     layout = layout_of(nodes, partitions, replicas)
     hosts, zones = hosts_of(layout), zones_of(layout)
     assert min(distinct(layout, hosts)) == min(layout.width, len(set(hosts)))
@@ -71,19 +71,19 @@ def test_every_placement_is_as_spread_and_as_even_as_labels_allow(
         assert min(distinct(layout, zones)) == layout.width
     for row in layout.assignment.tolist():
         used = Counter(zones[number] for number in row)
-        # No zone has two more than another that has a host to spare.
+        # No zone has two more replicas than another zone that has an unused host.
         assert all(used[zone] + 1 >= max(used.values()) or used[zone] >= hosts_in[zone] for zone in hosts_in)
     assert layout.held()[0].tolist() == shares_of(layout)
 
 
 @pytest.mark.parametrize("nodes", [SHAPES[name] for name in EVEN], ids=EVEN)
 def test_load_follows_capacity_within_two_replicas(nodes: tuple[LayoutNode, ...]) -> None:
-    """A node takes its part of the data, and coordinates its part of the requests."""
+    """A node stores its share of the data, and coordinates its share of the requests."""
     layout = layout_of(nodes, 1024)
     total = sum(node.capacity for node in nodes)
     held, first = layout.held().tolist()
-    asked = [3 * 1024 * node.capacity / total for node in nodes]
-    assert all(abs(count - share) < 2 for count, share in zip(held, asked, strict=True))
+    ideal = [3 * 1024 * node.capacity / total for node in nodes]
+    assert all(abs(count - share) < 2 for count, share in zip(held, ideal, strict=True))
     assert all(abs(count - load / 3) < 1 for count, load in zip(first, held, strict=True))
 
 
@@ -92,7 +92,7 @@ def test_load_follows_capacity_within_two_replicas(nodes: tuple[LayoutNode, ...]
 def test_every_column_of_an_assignment_is_even(
     nodes: tuple[LayoutNode, ...], partitions: int, replicas: int
 ) -> None:
-    """A bucket with fewer replicas uses the first columns alone; its load must be even too."""
+    """A bucket with fewer replicas uses only the first columns, and its load must be even too."""
     layout = layout_of(nodes, partitions, replicas)
     held = layout.held()[0]
     for column in range(layout.width):
@@ -100,8 +100,8 @@ def test_every_column_of_an_assignment_is_even(
         assert (np.abs(counts - held / layout.width) < 2).all()
 
 
-def test_full_node_is_in_every_partition() -> None:
-    """A share of more than one replica of each partition is cut off, and the rest goes to the others."""
+def test_very_large_node_is_in_every_partition() -> None:
+    """A share is capped at one replica per partition, and the rest goes to the other nodes."""
     nodes = (*nodes_of(4), LayoutNode(NodeId("vast"), capacity=1_000_000))
     layout = layout_of(nodes, 256)
     assert layout.held()[0].tolist() == [128, 128, 128, 128, 256]
@@ -114,12 +114,12 @@ def test_small_zone_holds_a_copy_of_everything() -> None:
     assert layout.held()[0].tolist() == [128, 128, 128, 128, 256]
 
 
-# ---- few moves ----
+# Minimal data movement.
 
 
 @pytest.mark.parametrize("nodes", SHAPES.values(), ids=SHAPES)
 def test_joining_node_takes_its_share_and_nothing_else_moves(nodes: tuple[LayoutNode, ...]) -> None:
-    """About 1/n of the data moves, all of it to the newcomer. (One or two more where rounding turned.)"""
+    """About 1/n of the data moves, all of it to the new node. Rounding may move one or two more replicas."""
     before = layout_of(nodes, 1024)
     zone = nodes[0].zone
     after = changed(before, LayoutChange("join", NodeId("late"), zone=zone, host="late"))
@@ -133,7 +133,7 @@ def test_joining_node_takes_its_share_and_nothing_else_moves(nodes: tuple[Layout
 
 @pytest.mark.parametrize("nodes", SHAPES.values(), ids=SHAPES)
 def test_leaving_node_moves_only_what_it_had(nodes: tuple[LayoutNode, ...]) -> None:
-    """Everyone else keeps what it has. (One or two more where rounding turned.)"""
+    """The other nodes keep their replicas. Rounding may move one or two more."""
     before = layout_of(nodes, 1024)
     after = changed(before, LayoutChange("leave", nodes[1].node))
     given = gained_by(after, before)
@@ -142,7 +142,7 @@ def test_leaving_node_moves_only_what_it_had(nodes: tuple[LayoutNode, ...]) -> N
 
 
 def test_replacing_node_takes_over_exactly_the_old_ones_partitions() -> None:
-    """A broken machine's successor has its work, in its order, and no other node notices."""
+    """The replacement takes the same positions in the preference lists, and no other node is affected."""
     before = layout_of(nodes_of(7, zones=3), 256)
     after = changed(before, LayoutChange("replace", NodeId("n003"), zone="z0", other=NodeId("new")))
     names = {"n003": "new"}
@@ -151,7 +151,7 @@ def test_replacing_node_takes_over_exactly_the_old_ones_partitions() -> None:
         assert [after.names[number] for number in new] == expected
 
 
-def test_new_zone_moves_only_what_the_spread_asks_for() -> None:
+def test_new_zone_moves_only_what_the_spread_requires() -> None:
     """Two zones become three: of each partition one replica goes to the new zone, the others stay."""
     before = layout_of(nodes_of(4, zones=2), 256)
     after = changed(before, LayoutChange("join", NodeId("third"), zone="z9"))
@@ -159,8 +159,8 @@ def test_new_zone_moves_only_what_the_spread_asks_for() -> None:
     assert min(distinct(after, zones_of(after))) == 3
 
 
-def test_weight_moves_the_difference() -> None:
-    """Half the capacity gives away half the replicas, and those of nobody else."""
+def test_changing_a_weight_moves_only_the_difference() -> None:
+    """A node whose capacity is halved gives up about half its replicas, and no other node gives up any."""
     before = layout_of(nodes_of(8), 1024)
     after = changed(before, LayoutChange("weight", NodeId("n002"), capacity=50))
     assert gained_by(after, before).keys() == {"n002"}
@@ -172,7 +172,7 @@ def test_weight_moves_the_difference() -> None:
 def test_any_cluster_becomes_any_other(
     old: tuple[LayoutNode, ...], new: tuple[LayoutNode, ...], partitions: int, replicas: int
 ) -> None:
-    """Whatever changes at once, labels too, the result is as good as a fresh one."""
+    """Whatever changes at once, including labels, the result is as good as a fresh assignment."""
     before = layout_of(old, partitions, replicas)
     rows = place(new, partitions, replicas, before=(before.names, before.assignment))
     after = Layout(2, partitions, replicas, new, rows)
@@ -195,41 +195,41 @@ def test_any_cluster_becomes_any_other(
 def test_nothing_moves_where_nothing_changes(
     nodes: tuple[LayoutNode, ...], partitions: int, replicas: int
 ) -> None:
-    """A layout placed on itself is itself."""
+    """Placing the same nodes again reproduces the layout."""
     rows = place(nodes, partitions, replicas)
     names = [node.node for node in nodes]
     assert (place(nodes, partitions, replicas, before=(names, rows)) == rows).all()
 
 
 def test_pairs_of_nodes_share_about_equally_many_partitions() -> None:
-    """A node that is down has stand-ins, and a node that is lost sources, among all the others."""
+    """A down node's fallbacks, and a lost node's refill sources, are spread over all other nodes."""
     layout = layout_of(nodes_of(10), 1024)
     pairs = Counter(
-        (one, other) for row in layout.assignment.tolist() for one in row for other in row if one != other
+        (node, other) for row in layout.assignment.tolist() for node in row for other in row if node != other
     )
     mean = 1024 * 6 / 90
     assert len(pairs) == 90
     assert all(0.5 * mean < count < 1.6 * mean for count in pairs.values())
 
 
-def test_newcomer_is_first_as_often_as_second_or_third_without_reordering_others() -> None:
-    """Where its keys are coordinated changes for as few partitions as the newcomer's share asks for."""
+def test_new_node_is_first_primary_for_its_share_without_reordering_others() -> None:
+    """The coordinator changes for few more partitions than the new node's share requires."""
     before = layout_of(nodes_of(3), 1024)
     after = changed(before, LayoutChange("join", NodeId("x"), zone="z0"))
     first = [before.names[row[0]] for row in before.assignment.tolist()]
     now = [after.names[row[0]] for row in after.assignment.tolist()]
-    others = sum(one != two for one, two in zip(first, now, strict=True) if two != "x")
+    others = sum(old != new for old, new in zip(first, now, strict=True) if new != "x")
     assert now.count("x") == 256
     assert others < 64
 
 
-# ---- preference order ----
+# Preference order.
 
 
-def test_zone_that_is_full_of_the_wrong_hosts_gives_one_up() -> None:
-    """A host without a replica needs a place in a zone that has no room: of two on another host one must go.
+def test_a_full_zone_replaces_a_duplicate_host_with_an_unused_one() -> None:
+    """An unused host needs a replica in a zone that is at its limit, so one of two on another host must go.
 
-    Counted by zone alone nothing was wrong, and then no node could take the free place.
+    Counting by zone alone found no violation, and then no node could take the free slot.
     """
     nodes = [*(("a1", "a"), ("a2", "a"), ("a3", "a")), *(("b1", "b"), ("b2", "b")), ("c1", "c"), ("c2", "c")]
     after = tuple(LayoutNode(NodeId(name), host, "z1" if host == "c" else "z0") for name, host in nodes)
@@ -240,7 +240,7 @@ def test_zone_that_is_full_of_the_wrong_hosts_gives_one_up() -> None:
     assert (layout.assignment < 3).sum(axis=1).tolist() == [1] * 8
 
 
-def test_groups_of_nodes_that_share_no_partition_are_ordered_each_by_itself():
+def test_groups_of_nodes_that_share_no_partition_are_ordered_independently():
     """With few copysets, a node above its share may have no path to any node below its share."""
     rng = np.random.default_rng(1)
     for _ in range(300):

@@ -1,4 +1,4 @@
-"""How a node comes to its cluster, and when it must not start."""
+"""How a node joins its cluster, and when it must refuse to start."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ from tests.network import ScriptedNetwork, run
 AMBER, BIRCH = NodeId("amber"), NodeId("birch")
 
 
-def kept(*nodes: NodeId, alive_ms: int = NOON, state: str = "alive") -> dict[str, bytes]:
-    """What a node of these members has on its disk."""
+def stored_state(*nodes: NodeId, alive_ms: int = NOON, state: str = "alive") -> dict[str, bytes]:
+    """The system values that a node with these members has on its disk."""
     table = MemberTable(
         Member(node, 1, 1, 1, state=state, host="h", zone="z")  # type: ignore[arg-type]
         for node in nodes
@@ -40,8 +40,8 @@ def kept(*nodes: NodeId, alive_ms: int = NOON, state: str = "alive") -> dict[str
     return {MEMBERS: table.export(), ALIVE: encode_alive(alive_ms)}
 
 
-def test_a_new_node_learns_its_cluster_from_a_seed_and_starts_with_what_that_knows() -> None:
-    """It is born with the cluster's id, and links to everybody without a round of gossip."""
+def test_a_new_node_learns_its_cluster_and_members_from_a_seed() -> None:
+    """It starts with the cluster's id, and links to all members without a round of gossip."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -51,11 +51,11 @@ def test_a_new_node_learns_its_cluster_from_a_seed_and_starts_with_what_that_kno
         assert (answer.partitions, answer.hash, answer.replicas) == (16, "blake3-128", 3)
         disk = Disk()
         disk.update(answer.stored())
-        born = Runner(network, "fern", port=900, clock=clock, disk=disk)
-        assert born.members.view.nodes == ("amber",)
+        joiner = Runner(network, "fern", port=900, clock=clock, disk=disk)
+        assert joiner.members.view.nodes == ("amber",)
         await settle()
-        assert sorted(born.end.links) == ["amber"]
-        for runner in (seed, born):
+        assert sorted(joiner.end.links) == ["amber"]
+        for runner in (seed, joiner):
             await runner.members.stop()
 
     run(scenario())
@@ -75,10 +75,10 @@ def test_a_seed_that_is_not_there_yet_is_asked_again(caplog: pytest.LogCaptureFi
         with caplog.at_level(logging.INFO):
             answer = await ask_seeds(network, (100,), on_wait)
         assert answer.cluster_id == CLUSTER_ID
-        # Whoever waits is told what for, but not each time; and only who waits for long is warned.
-        told = [record for record in caplog.records if "no seed belongs" in record.getMessage()]
-        assert [record.levelname for record in told] == ["INFO", "WARNING"]
-        for record in told:
+        # The node logs what it waits for, but not at every attempt, and warns only after a long wait.
+        records = [record for record in caplog.records if "no seed belongs" in record.getMessage()]
+        assert [record.levelname for record in records] == ["INFO", "WARNING"]
+        for record in records:
             assert record.getMessage().endswith("this node waits for 127.0.0.1:100 (not reached)")
         await seeds[0].members.stop()
 
@@ -86,7 +86,7 @@ def test_a_seed_that_is_not_there_yet_is_asked_again(caplog: pytest.LogCaptureFi
 
 
 def test_a_seed_that_knows_no_layout_yet_is_asked_again() -> None:
-    """A node that just joined itself cannot say what the cluster looks like."""
+    """A node that is still joining cannot describe the cluster."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -107,38 +107,38 @@ def test_a_seed_that_knows_no_layout_yet_is_asked_again() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x90", b"garbage"])
-def test_an_answer_that_is_none_is_refused(data: bytes) -> None:
-    """Nothing of a cluster may be guessed."""
+def test_a_malformed_join_answer_is_refused(data: bytes) -> None:
+    """No cluster parameter may be guessed."""
     with pytest.raises(ProtocolError):
         decode_answer(data)
 
 
 def test_absence_counts_from_the_last_time_alive() -> None:
-    """What a node must not have missed is what others deleted meanwhile."""
-    assert away_ms(kept(AMBER, BIRCH), AMBER, NOON + 5000) == 5000
+    """The absence determines whether the node may have missed deletes."""
+    assert away_ms(stored_state(AMBER, BIRCH), AMBER, NOON + 5000) == 5000
     assert away_ms({}, AMBER, NOON) == 0
 
 
 def test_a_node_without_others_is_never_away() -> None:
-    """A one-node cluster may rest for a year: nobody deleted anything meanwhile."""
-    assert away_ms(kept(AMBER), AMBER, NOON + 5000) == 0
-    assert away_ms(kept(BIRCH, state="left"), AMBER, NOON + 5000) == 0
+    """A one-node cluster may be stopped for a year, because no other node can delete anything meanwhile."""
+    assert away_ms(stored_state(AMBER), AMBER, NOON + 5000) == 0
+    assert away_ms(stored_state(BIRCH, state="left"), AMBER, NOON + 5000) == 0
 
 
-def test_a_clock_that_went_back_is_no_absence() -> None:
-    """It cannot be told then; a start refused for nothing would be worse."""
-    assert away_ms(kept(AMBER, BIRCH, alive_ms=NOON + 9), AMBER, NOON) == 0
+def test_a_clock_that_went_back_counts_as_no_absence() -> None:
+    """The absence is then unknown, and refusing to start without a reason would be worse."""
+    assert away_ms(stored_state(AMBER, BIRCH, alive_ms=NOON + 9), AMBER, NOON) == 0
 
 
 @pytest.mark.parametrize("name", [MEMBERS, ALIVE])
-def test_what_cannot_be_read_is_said_so(name: str) -> None:
-    """A start with half a memory would let a node back in that must stay out."""
+def test_unreadable_members_or_last_alive_time_are_reported(name: str) -> None:
+    """Starting with partial state could readmit a node that must stay out."""
     with pytest.raises(CorruptRecord):
-        away_ms({**kept(AMBER, BIRCH), name: b"\xff"}, AMBER, NOON)
+        away_ms({**stored_state(AMBER, BIRCH), name: b"\xff"}, AMBER, NOON)
 
 
 def test_members_and_layout_that_cannot_be_read_stop_the_start() -> None:
-    """They say who may come in and who owns what."""
+    """They determine which nodes are admitted, and which hold each partition."""
 
     async def scenario() -> None:
         with pytest.raises(CorruptRecord):
@@ -152,16 +152,16 @@ def test_members_and_layout_that_cannot_be_read_stop_the_start() -> None:
 
 
 @pytest.mark.parametrize(
-    ("reason", "told"),
+    ("reason", "expected"),
     [
         ("cannot be reached: Connection refused", ""),
         ("rejected this node: no secret", "rejected this node: no secret"),
         (HANDSHAKE_TOO_LONG, "the handshake took too long, is it the --peer address of a node?"),
     ],
 )
-def test_a_node_that_waits_says_why_a_seed_does_not_answer(reason: str, told: str) -> None:
-    """A wrong secret, or the port for Redis clients, is no node that has yet to start."""
+def test_a_waiting_node_reports_why_a_seed_does_not_answer(reason: str, expected: str) -> None:
+    """A wrong secret, or the address of the Redis port, must not look like a node that has yet to start."""
     seed = Address("127.0.0.1", 100)
     links = SimpleNamespace(_introductions={seed: Dial(seed, 0, NodeId(""), 0, reason=reason)})
-    assert SeedLinks.failure_at(links, seed) == told  # type: ignore[arg-type]
+    assert SeedLinks.failure_at(links, seed) == expected  # type: ignore[arg-type]
     assert SeedLinks.failure_at(links, Address("127.0.0.1", 101)) == ""  # type: ignore[arg-type]

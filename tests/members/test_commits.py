@@ -1,4 +1,4 @@
-"""A commit names live members, and stays once it is acknowledged."""
+"""A layout commit includes only current members, and is never lost once acknowledged."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.members.cluster import agreed, committed, ended, idle, started
 from tests.network import ScriptedNetwork, run
 
 
-def test_who_left_does_not_come_into_the_layout() -> None:
-    """Staged while it was a member; it leaves, and then somebody commits."""
+def test_a_node_that_has_left_cannot_be_committed_into_the_layout() -> None:
+    """Its join is staged while it is a member. It then leaves before the commit."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -35,81 +35,81 @@ def test_who_left_does_not_come_into_the_layout() -> None:
     run(scenario())
 
 
-def test_a_commit_that_was_acknowledged_stays() -> None:
-    """Decision 9: two operators do not lose each other's work, as long as nobody uses force."""
+def test_an_acknowledged_commit_is_never_lost() -> None:
+    """Decision 9: two operators do not lose each other's work, unless one of them uses force."""
 
     async def scenario(first_share: int) -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
-        one, other, third = runners
-        one.members.stage(LayoutChange("weight", NodeId("amber"), capacity=first_share))
+        first, second, third = runners
+        first.members.stage(LayoutChange("weight", NodeId("amber"), capacity=first_share))
         await idle(*runners)
-        plan = one.members.plan()
-        # The last vote is on its way back; then the network splits, before anybody hears of the commit.
-        ask = one.members.commits._ask
+        plan = first.members.plan()
+        # The network partitions just as the last vote returns, before any other node hears of the commit.
+        ask = first.members.commits._ask
 
         async def ask_vote(node: NodeId, request: object) -> str:
             answer = await ask(node, request)  # type: ignore[arg-type]
             if node == "cedar":
-                await one.end.cut(other.end)
-                await one.end.cut(third.end)
+                await first.end.cut(second.end)
+                await first.end.cut(third.end)
             return answer
 
-        one.members.commits._ask = ask_vote  # type: ignore[method-assign, assignment]
+        first.members.commits._ask = ask_vote  # type: ignore[method-assign, assignment]
         try:
-            mine = await one.members.commit(plan)
+            acknowledged = await first.members.commit(plan)
         except Unavailable:
-            # "May have been applied": that is the truth.
-            mine = None
+            # The outcome is unknown, and the error says so.
+            acknowledged = None
         clock.pass_ms(VOTE_HOLD_MS)
-        other.members.revert()
-        other.members.stage(LayoutChange("weight", NodeId("birch"), capacity=300))
-        await other.members.commit(other.members.plan())
+        second.members.revert()
+        second.members.stage(LayoutChange("weight", NodeId("birch"), capacity=300))
+        await second.members.commit(second.members.plan())
         network.heal()
         await agreed(runners)
-        found = one.members.state.layout
+        final_layout = first.members.state.layout
         await ended(*runners)
-        if mine is not None:
-            assert found.digest == mine.digest
+        if acknowledged is not None:
+            assert final_layout.digest == acknowledged.digest
 
     for share in range(200, 206):
         run(scenario(share))
 
 
 def test_a_commit_needs_a_majority() -> None:
-    """The smaller side of a split network changes nothing, unless its operator insists."""
+    """The minority side of a network partition changes nothing, unless its operator uses force."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
-        one, other, third = runners
-        await one.end.cut(other.end)
-        await one.end.cut(third.end)
-        one.members.stage(LayoutChange("weight", NodeId("amber"), capacity=200))
-        plan = one.members.plan()
+        first, second, third = runners
+        await first.end.cut(second.end)
+        await first.end.cut(third.end)
+        first.members.stage(LayoutChange("weight", NodeId("amber"), capacity=200))
+        plan = first.members.plan()
         with pytest.raises(QuorumMissed, match="1 of 3 nodes agree") as caught:
-            await one.members.commit(plan)
+            await first.members.commit(plan)
         assert (caught.value.required, caught.value.received) == (2, 1)
         assert [node for node, _ in caught.value.reasons] == ["birch", "cedar"]
-        assert one.members.state.layout.version == 2
-        await one.members.commit(plan, force=True)
-        assert one.members.state.layout.version == 3
-        # The others commit as well; healed, all come to one of both.
-        other.members.stage(LayoutChange("weight", NodeId("cedar"), capacity=300))
-        await other.members.commit(other.members.plan())
+        assert first.members.state.layout.version == 2
+        await first.members.commit(plan, force=True)
+        assert first.members.state.layout.version == 3
+        # The majority commits too. After the heal, all nodes converge on one of the two layouts.
+        second.members.stage(LayoutChange("weight", NodeId("cedar"), capacity=300))
+        await second.members.commit(second.members.plan())
         network.heal()
         await agreed(runners)
-        assert one.members.state.layout.version == 3
+        assert first.members.state.layout.version == 3
         assert len({runner.members.state.layout.digest for runner in runners}) == 1
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_plan_of_yesterday_is_refused() -> None:
-    """What was looked at must be what is done."""
+def test_a_stale_plan_is_refused() -> None:
+    """The committed plan must be the one that the operator reviewed."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()

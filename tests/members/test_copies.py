@@ -1,4 +1,4 @@
-"""Copies by site: one text for each meaning, and replicas in the sites that it names."""
+"""Per-site replica counts: one canonical text for each, and replicas placed in the named sites."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SITES = st.dictionaries(st.text("abc-.", min_size=1, max_size=4), st.integers(1,
 
 
 @given(SITES)
-def test_equal_copies_are_one_text(counts: dict[str, int]) -> None:
+def test_equal_replica_counts_have_the_same_text(counts: dict[str, int]) -> None:
     """Trees, messages and properties compare them as text."""
     text = by_site(counts)
     assert by_site(dict(reversed(counts.items()))) == text
@@ -40,9 +40,9 @@ def test_key_has_one_to_sixteen_replicas(copies: int | str) -> None:
 
 
 def test_replicas_are_in_the_sites_that_are_named() -> None:
-    """Two zones of four nodes; a site with too few of them gives all it has."""
+    """There are two zones of four nodes. A site with too few nodes contributes all that it has."""
     layout = layout_of(nodes_of(8, zones=2), 32)
-    for copies, wanted in (
+    for copies, expected in (
         ("z0=2,z1=1", (2, 1)),
         ("z1=3", (0, 3)),
         ("z0=6,z1=1", (4, 1)),
@@ -50,7 +50,7 @@ def test_replicas_are_in_the_sites_that_are_named() -> None:
     ):
         for row in owners_of(layout, copies).tolist():
             zones = [layout.nodes[number].zone for number in row]
-            assert (zones.count("z0"), zones.count("z1")) == wanted
+            assert (zones.count("z0"), zones.count("z1")) == expected
             assert len(set(row)) == len(row)
 
 
@@ -60,7 +60,7 @@ def test_replicas_by_number_are_the_first_of_the_preference_list() -> None:
         assert (owners_of(layout, count) == layout.order[:, :count]).all()
 
 
-def test_only_numbers_are_within_each_other() -> None:
+def test_is_within_compares_numbers_by_size_and_per_site_counts_by_equality() -> None:
     assert is_within(2, 3)
     assert is_within("a=1", "a=1")
     assert not is_within(3, 2)

@@ -1,4 +1,4 @@
-"""Many nodes, one list of seeds: they come to one cluster, whatever happens to them meanwhile."""
+"""Nodes with the same seed list form exactly one cluster, whatever faults occur meanwhile."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LISTS = st.lists(st.sampled_from(NODES), min_size=1, max_size=5)
 
 
 def founders(lists: dict[NodeId, list[NodeId]], links: set[tuple[NodeId, NodeId]]) -> list[NodeId]:
-    """Nodes that found a cluster; ``links``: who reaches whom."""
+    """The nodes that found a cluster. ``links`` has a pair (from, to) for each working path."""
 
     def waits_of(me: NodeId) -> tuple[Address, ...]:
         def node_at(seed: Address) -> NodeId:
@@ -48,13 +48,14 @@ LINKS = st.sets(st.tuples(st.sampled_from(NODES), st.sampled_from(NODES)))
 
 
 @given(LISTS, st.sets(st.sampled_from(NODES)), LINKS)
-def test_one_list_has_one_founder_and_that_has_heard_all(
+def test_the_first_seed_founds_the_cluster_only_if_it_reaches_all_other_seeds(
     seeds: list[NodeId], up: set[NodeId], links: set[tuple[NodeId, NodeId]]
 ) -> None:
-    """Whoever is away or cut off may have a cluster, of which the founder would make a second one."""
+    """A seed that is down or cut off may already have a cluster, and the founder would create a second
+    one."""
     found = founders(dict.fromkeys(sorted(up), seeds), {link for link in links if up >= {*link}})
     others = {*seeds} - {seeds[0]}
-    complete = seeds[0] in up and all({(seeds[0], it), (it, seeds[0])} <= links for it in others)
+    complete = seeds[0] in up and all({(seeds[0], seed), (seed, seeds[0])} <= links for seed in others)
     assert found == ([seeds[0]] if complete and up >= others else [])
 
 
@@ -62,18 +63,18 @@ def test_one_list_has_one_founder_and_that_has_heard_all(
 def test_lists_that_differ_have_no_two_founders_with_a_seed_in_common(
     lists: dict[NodeId, list[NodeId]], links: set[tuple[NodeId, NodeId]]
 ) -> None:
-    """Somebody has sorted the list of one node, or has forgotten to change it."""
+    """An operator has reordered one node's list, or has forgotten to update it."""
     found = founders(lists, links)
-    for one in found:
+    for founder in found:
         for other in found:
-            assert one == other or not {*lists[one]} & {*lists[other]}
+            assert founder == other or not {*lists[founder]} & {*lists[other]}
 
 
 # Whole processes on simulated machines.
 
 
 def cluster_of(nodes: int, seed: str, loop: VirtualLoop, listed: int | None = None) -> SimCluster:
-    """Machines with one list, of the first ``listed`` of them."""
+    """Machines with the same seed list, which has the first ``listed`` of them."""
     cluster = SimCluster(Shape(nodes=nodes), loop, EventLog(loop.time), seed)
     seeds = tuple(Address(host_of(number), PEER_PORT) for number in range(listed or nodes))
     for node in cluster.nodes.values():
@@ -82,19 +83,19 @@ def cluster_of(nodes: int, seed: str, loop: VirtualLoop, listed: int | None = No
 
 
 def clusters(cluster: SimCluster) -> set[str]:
-    """Ids of all clusters that a directory belongs to."""
+    """The ids of all clusters that any data directory belongs to."""
     path = "/data/BIRTH"
     disks = [node.disk for node in cluster.nodes.values()]
     return {json.loads(disk.content(path))["cluster_id"] for disk in disks if disk.exists(path)}
 
 
-def simulate(seed: str, story: Callable[[VirtualLoop], Awaitable[None]]) -> None:
+def simulate(seed: str, scenario: Callable[[VirtualLoop], Awaitable[None]]) -> None:
     loop = VirtualLoop(random.Random(seed))
-    run(story(loop), lambda: loop)  # type: ignore[arg-type]
+    run(scenario(loop), lambda: loop)  # type: ignore[arg-type]
 
 
-async def bring_in(cluster: SimCluster, at: SimNode, *, force: bool = False) -> None:
-    """Commit a layout of all, as an operator does at one node."""
+async def commit_full_layout(cluster: SimCluster, at: SimNode, *, force: bool = False) -> None:
+    """Commit a layout of all nodes, as an operator does at one node."""
 
     async def join_all(node: FullNode) -> None:
         for name in cluster.nodes:
@@ -108,38 +109,39 @@ async def bring_in(cluster: SimCluster, at: SimNode, *, force: bool = False) -> 
         assert len(node.node.members.state.layout.names) == len(cluster.nodes)
 
 
-async def wait_in_vain(cluster: SimCluster) -> None:
-    """Five minutes in which no node comes up."""
+async def assert_none_starts(cluster: SimCluster) -> None:
+    """Check that no node comes up for five minutes."""
     for _ in range(300):
         await asyncio.sleep(1)
         assert cluster.up() == []
 
 
-async def meet(cluster: SimCluster, within_s: float = 60) -> None:
+async def wait_for_one_cluster(cluster: SimCluster, within_s: float = 60) -> None:
     nodes = len(cluster.nodes)
     await cluster.wait_until(lambda: len(cluster.up()) == nodes and cluster.is_linked(), "all meet", within_s)
     assert len(clusters(cluster)) == 1
 
 
 @pytest.mark.parametrize("listed", [1, 3, 10])
-def test_ten_nodes_of_one_list_are_one_cluster_and_get_their_layout(listed: int) -> None:
-    """Started at once. Nobody serves alone before the first commit, which is made at the first seed."""
+def test_ten_nodes_with_one_seed_list_form_one_cluster_and_get_their_layout(listed: int) -> None:
+    """All start at once. With several seeds, the layout is empty until the first commit, at the first
+    seed."""
 
     async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(10, "ten", loop, listed)
         cluster.start()
-        await meet(cluster)
+        await wait_for_one_cluster(cluster)
         first = cluster.nodes["n1"]
         layout = first.node.members.state.layout
         assert (layout.version, len(layout.names)) == (1, 1 if listed == 1 else 0)
-        await bring_in(cluster, first)
+        await commit_full_layout(cluster, first)
 
     simulate("ten", scenario)
 
 
 @pytest.mark.parametrize("late", [0, 1, 2])
-def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureFixture) -> None:
-    """It may have lost its directory, or be the only one that has not; and everybody says for whom."""
+def test_a_seed_that_is_down_is_waited_for(late: int, caplog: pytest.LogCaptureFixture) -> None:
+    """It may have lost its directory, or be the only one that has not. Every node logs whom it waits for."""
 
     async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(3, "late", loop)
@@ -147,7 +149,7 @@ def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureF
         for node in nodes:
             if node is not nodes[late]:
                 node.start()
-        await wait_in_vain(cluster)
+        await assert_none_starts(cluster)
         assert clusters(cluster) == set()
         assert f"{host_of(late)}:{PEER_PORT} (not reached)" in caplog.text
         if late:
@@ -156,38 +158,38 @@ def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureF
                 in caplog.text
             )
         nodes[late].start()
-        await meet(cluster, 10)
+        await wait_for_one_cluster(cluster, 10)
 
     simulate("late", scenario)
 
 
 def test_a_first_seed_that_has_lost_its_directory_founds_nothing() -> None:
-    """Not even while it hears nobody: one of the others knows its cluster."""
+    """This holds even while it reaches no other seed, because one of them knows the existing cluster."""
 
     async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(3, "lost", loop)
         cluster.start()
-        await meet(cluster)
+        await wait_for_one_cluster(cluster)
         (before,) = clusters(cluster)
         first, *others = cluster.nodes.values()
         for node in cluster.nodes.values():
             node.kill()
         first.adopt_disk(SimFiles())
         first.start()
-        await wait_in_vain(cluster)
+        await assert_none_starts(cluster)
         others[0].start()
         await cluster.wait_until(lambda: first.up, "it joins", 10)
         others[1].start()
-        await meet(cluster)
+        await wait_for_one_cluster(cluster)
         assert clusters(cluster) == {before}
-        # Nobody is left that has founded it.
-        await bring_in(cluster, others[0], force=True)
+        # The founder's original directory no longer exists.
+        await commit_full_layout(cluster, others[0], force=True)
 
     simulate("lost", scenario)
 
 
-async def trouble(cluster: SimCluster, rng: random.Random) -> None:
-    """Starts, deaths, lost disks and split networks while the nodes look for each other."""
+async def inject_faults(cluster: SimCluster, rng: random.Random) -> None:
+    """Random starts, crashes, lost disks and network partitions while the nodes look for each other."""
     nodes = list(cluster.nodes.values())
     closed: list[tuple[str, str]] = []
     for _ in range(rng.randrange(5, 40)):
@@ -215,13 +217,13 @@ async def trouble(cluster: SimCluster, rng: random.Random) -> None:
 
 
 @given(st.integers(0, 1 << 32))
-def test_whatever_happens_at_birth_there_is_one_cluster(seed: int) -> None:
-    """Nobody needs to start the nodes in an order, or to wait between them."""
+def test_any_faults_during_founding_leave_exactly_one_cluster(seed: int) -> None:
+    """Operators need not start the nodes in any order, or wait between them."""
 
     async def scenario(loop: VirtualLoop) -> None:
         rng = random.Random(seed)
         cluster = cluster_of(rng.randrange(2, 6), str(seed), loop)
-        await trouble(cluster, rng)
-        await meet(cluster, 120)
+        await inject_faults(cluster, rng)
+        await wait_for_one_cluster(cluster, 120)
 
     simulate(str(seed), scenario)

@@ -1,4 +1,4 @@
-"""Gossip as values: agreement in rounds, and what it costs on the wire."""
+"""The gossip protocol without a network: convergence in rounds, and message sizes."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ from sadik.members.summary import RECORDS_MAX, SLOTS
 from tests.members.cluster import SharedWords
 
 ROUNDS_PER_LOG = 2
-"""k: rounds that 50 nodes may take, in units of log2 of their number. One push-pull round more than doubles
-who knows of something; the second half is for those whom chance leaves last."""
+"""k: the rounds that 50 nodes may take, in units of log2 of their number. A push-pull round more than doubles
+the nodes that know an update. The second half covers the nodes that chance leaves for last."""
 HERE, THERE = NodeId("here"), NodeId("there")
 
 
-def meet(asker: Gossip, answerer: Gossip, here: NodeId = HERE, there: NodeId = THERE) -> list[int]:
-    """Exchanges of two nodes until they agree, as the service has them; bytes of each message."""
+def exchange(asker: Gossip, answerer: Gossip, here: NodeId = HERE, there: NodeId = THERE) -> list[int]:
+    """Gossip between two nodes until they agree, as the service does. Return the size of each message."""
     sizes: list[int] = []
     quiet = 0
     while True:
-        question = asker.message(there)
-        answerer.learn(here, decoded(question, GossipMessage))
+        request = asker.message(there)
+        answerer.learn(here, decoded(request, GossipMessage))
         answer = answerer.message(here)
-        sizes += [len(question), len(answer)]
+        sizes += [len(request), len(answer)]
         learned = asker.learn(there, decoded(answer, GossipMessage))
         quiet = 0 if learned.has_progress else quiet + 1
         if learned.agrees or quiet == QUIET_MAX:
@@ -59,64 +59,64 @@ class Peer:
         return [record.node for record in self.table.records() if record.node != self.record.node]
 
 
-def rounds_until_equal(peers: dict[str, Peer], dice: random.Random) -> int:
-    """Each node meets one random node it knows of, round by round."""
+def rounds_until_equal(peers: dict[str, Peer], rng: random.Random) -> int:
+    """In each round, every node gossips with one random node that it knows."""
     rounds = 0
     while len({peer.table.digest() for peer in peers.values()}) > 1:
         rounds += 1
-        for name in sorted(peers, key=lambda _: dice.random()):
+        for name in sorted(peers, key=lambda _: rng.random()):
             others = peers[name].others()
             if others:
-                other = dice.choice(others)
-                meet(peers[name].gossip, peers[other].gossip, NodeId(name), NodeId(other))
+                other = rng.choice(others)
+                exchange(peers[name].gossip, peers[other].gossip, NodeId(name), NodeId(other))
     return rounds
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_fifty_members_agree_within_two_log_rounds(seed: int) -> None:
     """M1: all join at once through one seed; then one of them changes; then ten of them do."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     first = Peer(0, None)
     peers = {first.record.node: first}
     for number in range(1, 50):
         peer = Peer(number, first.record)
         peers[peer.record.node] = peer
     allowed = ROUNDS_PER_LOG * math.ceil(math.log2(len(peers)))
-    assert rounds_until_equal(peers, dice) <= allowed
+    assert rounds_until_equal(peers, rng) <= allowed
     assert len(first.table) == 50
     for changing in (1, 10):
-        for name in dice.sample(sorted(peers), changing):
+        for name in rng.sample(sorted(peers), changing):
             peer = peers[name]
             peer.record = raised(peer.record, peer.record)
             peer.table.put(peer.record)
-        assert rounds_until_equal(peers, dice) <= allowed
+        assert rounds_until_equal(peers, rng) <= allowed
 
 
 def test_equal_nodes_exchange_digests_only() -> None:
-    """A cluster at rest gossips for ever: each round must cost next to nothing."""
+    """An idle cluster gossips forever, so each round must cost almost nothing."""
     tables = [MemberTable(Peer(number, None).record for number in range(50)) for _ in range(2)]
-    sizes = meet(Gossip([tables[0]]), Gossip([tables[1]]))
+    sizes = exchange(Gossip([tables[0]]), Gossip([tables[1]]))
     assert len(sizes) == 2
     assert max(sizes) < 50
 
 
-def test_one_exchange_brings_both_sides_to_the_same() -> None:
-    """Push and pull: news need not wait for the other's own turn."""
+def test_one_exchange_synchronizes_both_sides() -> None:
+    """Push-pull gossip: an update need not wait until the other node initiates an exchange."""
     mine, theirs = SharedWords("words", "a"), SharedWords("words", "b")
-    meet(Gossip([mine]), Gossip([theirs]))
+    exchange(Gossip([mine]), Gossip([theirs]))
     assert mine.words == theirs.words == {"a", "b"}
 
 
 @pytest.mark.parametrize("size", [10, 10_000])
 def test_a_change_costs_the_same_in_a_table_of_any_length(size: int) -> None:
-    """One message and its answer, whoever of the two has changed."""
+    """It takes one message and its answer, whichever of the two nodes has changed."""
     words = [f"word-{number:06}" for number in range(size)]
     mine, theirs = SharedWords("words", *words), SharedWords("words", *words)
     here, there = Gossip([mine]), Gossip([theirs])
-    meet(here, there)
+    exchange(here, there)
     for word, changed in (("new-1", mine), ("new-2", theirs)):
         changed.add(word)
-        sizes = meet(here, there)
+        sizes = exchange(here, there)
         assert len(sizes) == 2
         assert max(sizes) < 80
         assert mine.words == theirs.words == {*words, word, "new-1"}
@@ -124,7 +124,7 @@ def test_a_change_costs_the_same_in_a_table_of_any_length(size: int) -> None:
 
 @pytest.mark.parametrize("count", [30, 200])
 def test_a_change_costs_the_same_with_any_number_of_nodes(count: int) -> None:
-    """Of a member, of a report on a move, and of what is staged on a layout of many partitions."""
+    """The changes are to a member, a rebalancing report, and the staged changes of a large layout."""
     names = [NodeId(f"n{number:03}") for number in range(count)]
     members = [Member(name, 1, 1, 1, host=name, zone="z") for name in names]
     nodes = tuple(LayoutNode(name, name, "z") for name in names)
@@ -135,60 +135,60 @@ def test_a_change_costs_the_same_with_any_number_of_nodes(count: int) -> None:
         for name in names:
             reports.put(RebalancingReport(name, 1, 1, 28))
     sides = Gossip(here), Gossip(there)
-    meet(*sides)
+    exchange(*sides)
     here[0].put(raised(members[7], members[7]))
-    assert max(meet(*sides)) < 250
+    assert max(exchange(*sides)) < 250
     here[1].put(RebalancingReport(names[7], 1, 2, 30))
-    assert max(meet(*sides)) < 250
+    assert max(exchange(*sides)) < 250
     here[2].stage(LayoutChange("leave", names[7]))
-    assert max(meet(*sides)) < 250
-    assert [one.digest() for one in here] == [one.digest() for one in there]
+    assert max(exchange(*sides)) < 250
+    assert [table.digest() for table in here] == [table.digest() for table in there]
     assert there[2].staged == here[2].staged
 
 
-def test_who_was_away_gets_what_it_lacks_in_bounded_messages() -> None:
-    """Both sides have what the other has not, more than fits a message; what they share is not sent."""
+def test_a_returning_node_gets_what_it_lacks_in_bounded_messages() -> None:
+    """Each side lacks more records than fit into one message. The common records are not sent in full."""
     common = [f"common-{number:05}" for number in range(20_000)]
     mine = SharedWords("words", *common, *(f"mine-{number:04}" for number in range(1000)))
     theirs = SharedWords("words", *common, *(f"theirs-{number:04}" for number in range(2000)))
-    sizes = meet(Gossip([mine]), Gossip([theirs]))
+    sizes = exchange(Gossip([mine]), Gossip([theirs]))
     assert mine.words == theirs.words
     assert len(mine.words) == 23_000
-    # Of a few differing slots, the common ones go along; slots are some 2 KB.
+    # The common records of a few differing slots are sent too. The slot digests take about 2 KB.
     assert max(sizes) < 8 * SLOTS + 20 * RECORDS_MAX + 100
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_lost_messages_delay_agreement_and_do_not_prevent_it(seed: int) -> None:
-    """What a node believes to have told may never have come."""
-    dice = random.Random(seed)
+    """A node may believe that it has sent an update which never arrived."""
+    rng = random.Random(seed)
     tables = [SharedWords("words"), SharedWords("words")]
     sides = [Gossip([table]) for table in tables]
     names = [HERE, THERE]
     for step in range(60):
-        dice.choice(tables).add(f"word-{step}")
-        asker = dice.randrange(2)
-        question = sides[asker].message(names[1 - asker])
-        if dice.random() < 0.5:
-            sides[1 - asker].learn(names[asker], decoded(question, GossipMessage))
+        rng.choice(tables).add(f"word-{step}")
+        asker = rng.randrange(2)
+        request = sides[asker].message(names[1 - asker])
+        if rng.random() < 0.5:
+            sides[1 - asker].learn(names[asker], decoded(request, GossipMessage))
             answer = sides[1 - asker].message(names[asker])
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 sides[asker].learn(names[1 - asker], decoded(answer, GossipMessage))
-    meet(*sides)
+    exchange(*sides)
     assert tables[0].words == tables[1].words == {f"word-{step}" for step in range(60)}
 
 
-def test_things_that_only_one_side_shares_are_left_alone() -> None:
-    """A newer version may share more; with an older one it still agrees on the rest."""
-    here = Gossip([one := SharedWords("words", "a"), SharedWords("news", "x")])
-    there = Gossip([other := SharedWords("words", "b")])
-    meet(here, there)
-    assert one.words == other.words
-    assert len(meet(here, there)) == 2
+def test_tables_that_only_one_side_has_are_ignored() -> None:
+    """A newer version may gossip more tables, and still agrees with an older one on the rest."""
+    here = Gossip([mine := SharedWords("words", "a"), SharedWords("news", "x")])
+    there = Gossip([theirs := SharedWords("words", "b")])
+    exchange(here, there)
+    assert mine.words == theirs.words
+    assert len(exchange(here, there)) == 2
 
 
-def test_one_thing_that_cannot_be_merged_does_not_stop_the_others() -> None:
-    """A bug in one, or a full disk, must not keep members and layout from agreeing."""
+def test_a_table_that_cannot_be_merged_does_not_block_the_others() -> None:
+    """A bug in one table, or a full disk, must not keep the members and the layout from converging."""
     for bad in (b"\xff", b"full"):
         odd, good = SharedWords("odd", "x"), SharedWords("good", "g")
         here = Gossip([odd, good])
@@ -200,18 +200,18 @@ def test_one_thing_that_cannot_be_merged_does_not_stop_the_others() -> None:
         assert learned.changed == ("good",)
         assert [text.split(":")[0] for text in learned.rejected] == ["odd"]
         assert target.words == {"g"}
-        # Without end it would ask again and again.
-        assert len(meet(here, there)) < 10
+        # The exchange must end, although the broken table never converges.
+        assert len(exchange(here, there)) < 10
 
 
-def test_what_is_no_gossip_changes_nothing() -> None:
-    """Bytes of a peer are checked before they mean anything."""
+def test_a_malformed_gossip_message_is_refused() -> None:
+    """A peer's bytes are validated before they are used."""
     with pytest.raises(ProtocolError):
         Gossip([SharedWords("words")]).learn(THERE, decoded(b"\x93garbage", GossipMessage))
 
 
 def test_the_bytes_of_messages_never_change() -> None:
-    """Nodes of two versions gossip with each other during an upgrade: fields keep their places, for ever."""
+    """Nodes of two versions gossip with each other during an upgrade, so fields keep their positions."""
     record = Member(
         NodeId("n"),
         1,
@@ -235,21 +235,21 @@ def test_the_bytes_of_messages_never_change() -> None:
     name = b"\x81\xa7members"
     gossip = Gossip([table])
     level, health = bytes([LEVEL]), b"\x07\xc2"
-    told = b"\x99\x80\x80" + name + b"\xc4\x10" + fingerprint + b"\x80" + level + health + b"\xc0\x80"
-    assert gossip.message(THERE, 7) == told
+    expected = b"\x99\x80\x80" + name + b"\xc4\x10" + fingerprint + b"\x80" + level + health + b"\xc0\x80"
+    assert gossip.message(THERE, 7) == expected
 
-    # To a node whose slots are all others.
+    # The message to a node whose slots all differ.
     gossip.learn(
         THERE, decoded(msgspec.msgpack.encode([{}, {}, {"members": b""}, {"members": b""}]), GossipMessage)
     )
-    found = msgspec.msgpack.decode(gossip.message(THERE), type=GossipMessage)
-    assert found.exports == {"members": export}
+    message = msgspec.msgpack.decode(gossip.message(THERE), type=GossipMessage)
+    assert message.exports == {"members": export}
     slot = BLAKE3.digest(b"n")[0]
-    assert found.slots["members"] == bytes(8 * slot) + fingerprint[:8] + bytes(8 * (SLOTS - slot - 1))
+    assert message.slots["members"] == bytes(8 * slot) + fingerprint[:8] + bytes(8 * (SLOTS - slot - 1))
 
 
-def test_a_table_has_room_for_so_many_members() -> None:
-    """A record too many is refused, whether it comes alone or with known ones."""
+def test_the_member_table_has_a_size_limit() -> None:
+    """A new record beyond the limit is refused, even if it arrives together with known ones."""
     records = [Member(NodeId(f"n{number}"), 1, 1, 1, host="h", zone="z") for number in range(MEMBERS_MAX + 1)]
     table = MemberTable(records[:-1])
     with pytest.raises(ProtocolError, match="more than"):

@@ -1,4 +1,4 @@
-"""Whose clock is off."""
+"""Detecting which node's clock is wrong."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
 
 
 def health_of(offsets_ms: dict[NodeId, int], round_trip_ms: int = 2) -> tuple[MemberHealth, HandClock]:
-    """That of a node which has just asked others, whose clocks are so far ahead of its own."""
+    """The health of a node that has just polled others, whose clocks are ahead by these offsets."""
     clock = HandClock()
     health = MemberHealth(clock)
     for node, offset_ms in offsets_ms.items():
         asked_ns = clock.monotonic_ns()
         clock.pass_ms(round_trip_ms // 2)
-        told_ms = clock.wall_ms() + offset_ms
+        reported_ms = clock.wall_ms() + offset_ms
         clock.pass_ms(round_trip_ms - round_trip_ms // 2)
-        health.note(node, told_ms, asked_ns)
+        health.note(node, reported_ms, asked_ns)
     return health, clock
 
 
-def test_a_node_is_right_or_wrong_by_the_median_of_all_clocks() -> None:
+def test_clock_skew_is_measured_against_the_median_of_all_clocks() -> None:
     assert MemberHealth(HandClock()).ahead_ms() == 0
     assert abs(health_of({N2: 0, N3: 0})[0].ahead_ms()) <= 2
     assert abs(health_of({N2: 0, N3: 5000})[0].ahead_ms()) <= 2
@@ -38,12 +38,12 @@ def test_the_processes_of_a_node_count_as_one_clock() -> None:
 
 
 def test_of_two_clocks_the_one_behind_is_right() -> None:
-    """What it writes is taken by both."""
+    """Both nodes accept the writes of the slower clock."""
     assert abs(health_of({N2: -2000})[0].ahead_ms() - 2000) <= 2
     assert abs(health_of({N2: 2000})[0].ahead_ms()) <= 2
 
 
-def test_a_jump_of_the_own_clock_shows_at_once_and_a_slow_answer_never_looks_like_one() -> None:
+def test_a_local_clock_jump_shows_at_once_and_a_slow_reply_never_looks_like_one() -> None:
     health, clock = health_of({N2: 0, N3: 0})
     clock.offset_ms += 2000
     assert abs(health.ahead_ms() - 2000) <= 2
@@ -54,8 +54,8 @@ def test_a_jump_of_the_own_clock_shows_at_once_and_a_slow_answer_never_looks_lik
         assert abs(slow.ahead_ms()) <= abs(offset_ms) + 1
 
 
-def test_what_nobody_knows_the_age_of_tells_nothing_of_a_clock() -> None:
-    """A question may have waited for long; nodes of earlier versions do not say what their clocks read."""
+def test_a_clock_reading_of_unknown_age_or_of_zero_is_ignored() -> None:
+    """A request may have been queued for long, and nodes of earlier versions do not report their clocks."""
     health, clock = health_of({})
     health.note(N2, clock.wall_ms() - 9000)
     health.note(N3, 0, clock.monotonic_ns())

@@ -1,4 +1,4 @@
-"""The layout, its encoding, and what nodes agree on when they stage and commit."""
+"""The layout: its validation, its encoding, and its rebalancing steps."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from sadik.members.layout_node import CAPACITY_MAX, LayoutNode
 from sadik.members.staging import LayoutState
 from tests.members.layouts import A, B, changed, clusters, founded, join, layout_of, nodes_of
 
-# ---- the value ----
+# The layout as a value.
 
 
 def test_founded_cluster_is_its_founder_alone() -> None:
@@ -46,16 +46,16 @@ def test_empty_layout_is_below_every_other() -> None:
 def test_decode_inverts_encode(nodes: tuple[LayoutNode, ...], partitions: int, replicas: int) -> None:
     """The same layout has the same bytes and so the same digest everywhere."""
     layout = layout_of(nodes, partitions, replicas)
-    twin = Layout.decode(layout.encoded)
-    assert twin == layout
-    assert hash(twin) == hash(layout)
-    assert twin.digest == layout.digest
-    assert (twin.assignment == layout.assignment).all()
+    decoded = Layout.decode(layout.encoded)
+    assert decoded == layout
+    assert hash(decoded) == hash(layout)
+    assert decoded.digest == layout.digest
+    assert (decoded.assignment == layout.assignment).all()
     assert Layout.from_document(layout.as_document()) == layout
 
 
 def test_encoding_is_pinned() -> None:
-    """Nodes of two releases hold one layout: its bytes and their digest are for ever."""
+    """Nodes of two releases share one layout, so its bytes and their digest must never change."""
     layout = Layout(
         7,
         2,
@@ -68,24 +68,24 @@ def test_encoding_is_pinned() -> None:
     )
 
 
-def test_damaged_bytes_are_never_taken_for_the_layout() -> None:
-    """Each prefix, and each flipped byte: refused, or another layout with a digest of its own."""
+def test_damaged_bytes_are_never_mistaken_for_the_layout() -> None:
+    """Every prefix is refused. A flipped byte is refused, or gives another layout with another digest."""
     layout = layout_of(nodes_of(4, hosts=2), 8)
     data = layout.encoded
     for length in range(len(data)):
         with pytest.raises(ProtocolError):
             Layout.decode(data[:length])
-    for place in range(len(data)):
-        flipped = data[:place] + bytes([data[place] ^ 0x55]) + data[place + 1 :]
+    for offset in range(len(data)):
+        flipped = data[:offset] + bytes([data[offset] ^ 0x55]) + data[offset + 1 :]
         try:
-            found = Layout.decode(flipped)
+            decoded = Layout.decode(flipped)
         except ProtocolError:
             continue
-        assert found.digest != layout.digest
+        assert decoded.digest != layout.digest
 
 
-def test_second_encoding_of_a_layout_is_refused() -> None:
-    """Two byte strings for one layout would be two digests, and gossip would never end."""
+def test_non_canonical_encoding_of_a_layout_is_refused() -> None:
+    """Two encodings of one layout would have two digests, and gossip would never converge."""
     data = founded().encoded
     fields = msgspec.msgpack.decode(data)
     with pytest.raises(ProtocolError):
@@ -106,7 +106,7 @@ def make(**facts: object) -> Layout:
 
 
 @pytest.mark.parametrize(
-    "facts",
+    "overrides",
     [
         {"version": -1},
         {"partitions": 3},
@@ -127,15 +127,15 @@ def make(**facts: object) -> Layout:
     ],
     ids=str,
 )
-def test_layout_checks_what_it_is_made_of(facts: dict[str, object]) -> None:
-    """Whatever made it, a layout that exists can be used without another look."""
+def test_layout_validates_its_fields(overrides: dict[str, object]) -> None:
+    """Wherever it came from, an existing layout can be used without further checks."""
     make()
     with pytest.raises(InvalidRequest):
-        make(**facts)
+        make(**overrides)
 
 
-def test_layout_has_at_most_so_many_nodes() -> None:
-    """A full layout works; the node after it is refused when it is staged."""
+def test_layout_has_a_node_limit() -> None:
+    """A full layout works, and one more node is refused when it is staged."""
     layout = layout_of(nodes_of(NODES_MAX), 2)
     assert layout.order.shape == (2, NODES_MAX)
     with pytest.raises(LimitReached):
@@ -144,8 +144,8 @@ def test_layout_has_at_most_so_many_nodes() -> None:
         Layout(1, 2, 3, nodes_of(NODES_MAX + 1), layout.assignment)
 
 
-def test_layout_never_changes() -> None:
-    """Requests keep the one they began with: neither its maker nor its users can write into it."""
+def test_layout_is_immutable() -> None:
+    """Requests keep the layout that they began with, so neither its creator nor its users may modify it."""
     rows = np.array([[0, 1], [1, 0]], np.uint16)
     layout = make(assignment=rows)
     rows[0] = 1
@@ -155,8 +155,8 @@ def test_layout_never_changes() -> None:
             array[0, 0] = 1
 
 
-def test_document_tells_load_and_share() -> None:
-    """What `sadik ring` shows, and what a client routes by."""
+def test_document_reports_load_and_share() -> None:
+    """`sadik ring` shows this document, and clients route by it."""
     document = layout_of(nodes_of(2), 4, 1).as_document()
     assert [(node["partitions"], node["first"], node["share"]) for node in document["nodes"]] == [
         (2, 2, 0.5),
@@ -167,8 +167,8 @@ def test_document_tells_load_and_share() -> None:
 
 
 @pytest.mark.parametrize("damage", ["nodes", "assignment", "replicas", "version", "partitions"])
-def test_document_that_is_none_is_refused(damage: str) -> None:
-    """A client's surprise is an error, not a wrong route."""
+def test_malformed_document_is_refused(damage: str) -> None:
+    """A client must get an error instead of a wrong route."""
     document = layout_of(nodes_of(4), 4).as_document()
     for wrong in (None, -1, "x", [{}]):
         with pytest.raises(ProtocolError):
@@ -181,10 +181,10 @@ def test_document_that_is_none_is_refused(damage: str) -> None:
 # ---- agreement ----
 
 
-# Steps of a layout whose data moves.
+# The steps of a layout during rebalancing.
 
 
-def test_layout_of_every_step_is_read_as_it_was_written() -> None:
+def test_layout_round_trips_at_every_rebalancing_step() -> None:
     first = layout_of(nodes_of(3))
     layout = replace(changed(first, join("n009")), before=first, step=COPYING)
     for _ in range(3):
@@ -194,7 +194,7 @@ def test_layout_of_every_step_is_read_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("step", [-1, 2, 3])
-def test_step_must_go_with_the_layout_before(step: int) -> None:
+def test_step_must_be_consistent_with_the_previous_layout(step: int) -> None:
     first = layout_of(nodes_of(3))
     with pytest.raises(InvalidRequest, match="step"):
         replace(changed(first, join("n009")), before=first, step=step)

@@ -26,8 +26,8 @@ async def start(cluster: Cluster, name: str, level: int = LEVEL) -> None:
     gossip = (await cluster.restart(name, agreed=False)).members._gossip
     message = gossip.message
 
-    def of_level(*given) -> bytes:
-        sent = decoded(message(*given), GossipMessage)
+    def of_level(*arguments) -> bytes:
+        sent = decoded(message(*arguments), GossipMessage)
         if level < ABSENCES and sent.proofs:
             sent = replace(sent, proofs=GossipedProofs(sent.proofs.recorded, sent.proofs.forgotten))
         return encode(replace(sent, level=level))
@@ -129,7 +129,7 @@ def test_version_0_4_is_kept_out_only_while_a_bucket_has_a_home(caplog: pytest.L
     assert "node n2 needs a newer version of Sadik" in caplog.text
 
 
-def test_a_level_is_stored_once_the_disk_has_room() -> None:
+def test_a_level_is_stored_once_the_disk_has_free_space() -> None:
     disk, failures = {}, [StorageFull("no room")]
 
     def store(name: str, data: bytes) -> None:

@@ -17,7 +17,7 @@ def start(network: ScriptedNetwork, name: str, port: int, **options: Any) -> Run
 
 
 async def joined(network: ScriptedNetwork, name: str, port: int) -> Runner:
-    """A node that has asked the seed with an empty directory, and has then started."""
+    """A node that has joined through the seed with an empty directory, and has then started."""
     answer = await ask_seeds(network, (100,), node=name, port=port)
     assert answer.cluster_id == CLUSTER_ID
     disk = Disk()
@@ -40,7 +40,7 @@ def test_three_nodes_join_commit_lose_one_and_find_it_again() -> None:
 
         def all_know_all() -> bool:
             return all(
-                [it["state"] for it in node.members.members()] == ["alive"] * 3
+                [member["state"] for member in node.members.members()] == ["alive"] * 3
                 and node.members.statistics().live == 3
                 for node in nodes
             )
@@ -67,8 +67,8 @@ def test_three_nodes_join_commit_lose_one_and_find_it_again() -> None:
     run(scenario())
 
 
-def test_a_restarted_process_takes_its_place_again() -> None:
-    """Its old link may still stand where its end was not noticed; then silence frees the place."""
+def test_a_restarted_process_is_admitted_again() -> None:
+    """A peer that missed the disconnect still has the old link, until the heartbeat timeout closes it."""
 
     async def scenario() -> None:
         network = ScriptedNetwork()
@@ -88,8 +88,10 @@ def test_a_restarted_process_takes_its_place_again() -> None:
 
 
 def test_nodes_that_have_all_moved_find_each_other_by_their_seeds() -> None:
-    """Cause: both dialled at once, and ended each other's link. A seed was dialled no more by then, as its
-    node was known: at the address that it had before. Cure: it is, until that address is the seed's.
+    """A seed is dialled until its node's known address is the seed's address.
+
+    Regression: both nodes dialled at once and closed each other's link. The seed was not dialled again,
+    because its node was already known, but at its old address.
     """
 
     async def scenario() -> None:

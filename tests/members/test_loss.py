@@ -1,4 +1,4 @@
-"""Chance and size of a loss, against a count of all cases."""
+"""The probability and size of a data loss, checked against an enumeration of all cases."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ def test_chance_and_size_are_those_of_all_cases(dead):
     rows = [set(row) for row in layout.assignment.tolist()]
     lost = [sum(row <= set(case) for row in rows) / 16 for case in combinations(range(9), dead)]
     losses = [part for part in lost if part]
-    for one in (layout, layout.with_processes({"n001": 3})):
-        assert chance_of_loss(one, dead) == pytest.approx(len(losses) / len(lost))
-        assert size_of_loss(one, dead) == pytest.approx(sum(losses) / max(len(losses), 1))
+    for variant in (layout, layout.with_processes({"n001": 3})):
+        assert chance_of_loss(variant, dead) == pytest.approx(len(losses) / len(lost))
+        assert size_of_loss(variant, dead) == pytest.approx(sum(losses) / max(len(losses), 1))
 
 
-def test_a_sample_of_the_cases_comes_near(monkeypatch):
+def test_a_sampled_estimate_is_close(monkeypatch):
     layout = layout_of(nodes_of(24), 64)
     sampled = chance_of_loss(layout, 5)
     monkeypatch.setattr(loss, "CASES_MAX", 50_000)
     assert 0 < abs(sampled - chance_of_loss(layout, 5)) < 0.01
 
 
-def test_edges():
+def test_empty_and_tiny_layouts():
     assert chance_of_loss(Layout.empty(8)) == size_of_loss(Layout.empty(8)) == 0
     assert chance_of_loss(layout_of(nodes_of(2))) == 1
     with pytest.raises(InvalidRequest, match="dead nodes must be 0 to 2, not 3"):

@@ -39,8 +39,8 @@ from tests.members.cluster import (
 from tests.network import ScriptedNetwork, run
 
 
-def test_nodes_that_know_a_seed_come_to_know_and_link_everybody() -> None:
-    """Dynamo 4.8.1: gossip brings every node to every other; nothing is configured but a seed."""
+def test_nodes_that_know_a_seed_discover_and_link_to_all_members() -> None:
+    """Dynamo 4.8.1: gossip introduces every node to every other. Only a seed is configured."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -50,7 +50,7 @@ def test_nodes_that_know_a_seed_come_to_know_and_link_everybody() -> None:
             assert runner.states == dict.fromkeys(NAMES, "alive")
             assert sorted(runner.end.links) == sorted(set(NAMES) - {runner.members.me})
             assert runner.members.state.layout.version == 1
-        shown = {it["node"]: it for it in runners[1].members.members()}["amber"]
+        shown = {member["node"]: member for member in runners[1].members.members()}["amber"]
         assert (shown["in_layout"], shown["peer"], shown["round_trip_ms"]) == (True, "127.0.0.1:100", 1.5)
         assert runners[1].members.statistics().members == runners[1].members.statistics().live == 5
         await ended(*runners)
@@ -59,7 +59,7 @@ def test_nodes_that_know_a_seed_come_to_know_and_link_everybody() -> None:
 
 
 def test_joining_changes_no_layout() -> None:
-    """Dynamo 4.8.1: who is a member holds nothing until an administrator says so."""
+    """Dynamo 4.8.1: a new member holds no data until an administrator commits it to the layout."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -73,7 +73,7 @@ def test_joining_changes_no_layout() -> None:
 
 
 def test_a_staged_layout_is_committed_and_spreads_at_once() -> None:
-    """No round is waited for: a change goes to others as soon as it is made. Labels come from members."""
+    """A change is pushed to other nodes without waiting for a round. Labels come from the member records."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -103,7 +103,7 @@ def test_a_staged_layout_is_committed_and_spreads_at_once() -> None:
 
 
 def test_a_cluster_may_be_founded_to_wait_for_its_first_layout() -> None:
-    """Nobody holds data before the commit, which nobody needs to agree to; a restart does not change that."""
+    """No node holds data before the first commit, which needs no votes. A restart does not change that."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -113,7 +113,7 @@ def test_a_cluster_may_be_founded_to_wait_for_its_first_layout() -> None:
         first = Runner(network, "amber", port=100, clock=clock, founder=True, disk=first.disk)
         second = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
         await agreed([first, second])
-        assert [one.members.view.nodes for one in (first, second)] == [(), ()]
+        assert [runner.members.view.nodes for runner in (first, second)] == [(), ()]
         for runner in (first, second):
             first.members.stage(LayoutChange("join", runner.members.me))
         layout = await first.members.commit(first.members.plan())
@@ -125,8 +125,8 @@ def test_a_cluster_may_be_founded_to_wait_for_its_first_layout() -> None:
     run(scenario())
 
 
-def test_the_first_layout_is_made_by_the_founder_alone() -> None:
-    """Nobody is asked for it: nodes that do not hear of each other would each make one, and take writes."""
+def test_only_the_founder_may_commit_the_first_layout() -> None:
+    """It needs no votes, so nodes that cannot reach each other would each create one and accept writes."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -136,7 +136,7 @@ def test_the_first_layout_is_made_by_the_founder_alone() -> None:
         second.members.stage(LayoutChange("join", second.members.me))
         with pytest.raises(QuorumMissed, match="founded the cluster"):
             await second.members.commit(second.members.plan())
-        # Where the founder is gone for good.
+        # Force is for the case that the founder is permanently gone.
         assert (await second.members.commit(second.members.plan(), force=True)).names == ("birch",)
         await ended(first, second)
 
@@ -144,7 +144,7 @@ def test_the_first_layout_is_made_by_the_founder_alone() -> None:
 
 
 def test_only_members_are_staged() -> None:
-    """A slip of the pen must not give a tenth of the data to nobody."""
+    """A typo must not assign a share of the data to a node that does not exist."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -160,37 +160,37 @@ def test_only_members_are_staged() -> None:
     run(scenario())
 
 
-def test_a_failure_is_no_departure() -> None:
-    """Dynamo 4.8.1: a node that is down is shown so, by each node for itself, and stays in the layout."""
+def test_a_failed_node_remains_a_member() -> None:
+    """Dynamo 4.8.1: each node detects failures by itself, and a down node stays in the layout."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
-        one, other, third = runners
-        numbers: list[int] = []
-        one.members.subscribe(lambda view: numbers.append(view.number))
-        await one.end.cut(third.end)
-        assert one.members.view.up == (True, True, False)
-        assert one.states["cedar"] == "suspect"
-        assert other.states["cedar"] == "alive"
+        first, second, third = runners
+        view_numbers: list[int] = []
+        first.members.subscribe(lambda view: view_numbers.append(view.number))
+        await first.end.cut(third.end)
+        assert first.members.view.up == (True, True, False)
+        assert first.states["cedar"] == "suspect"
+        assert second.states["cedar"] == "alive"
         clock.pass_ms(DEAD_AFTER_MS)
-        assert one.states["cedar"] == "dead"
-        assert one.members.statistics().live == 2
-        await one.members.round()
-        assert one.members.state.layout.names == NAMES[:3]
+        assert first.states["cedar"] == "dead"
+        assert first.members.statistics().live == 2
+        await first.members.round()
+        assert first.members.state.layout.names == NAMES[:3]
         network.heal()
         await agreed(runners)
-        assert one.states["cedar"] == "alive"
-        assert one.members.view.up == (True, True, True)
-        assert len(numbers) == 2
+        assert first.states["cedar"] == "alive"
+        assert first.members.view.up == (True, True, True)
+        assert len(view_numbers) == 2
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_restart_goes_on_where_it_stopped_and_counts_up() -> None:
-    """M3: members and layout are kept; the incarnation rises, also with a wall clock ten years back."""
+def test_a_restart_keeps_the_state_and_raises_the_incarnation() -> None:
+    """M3: members and layout persist. The incarnation rises, even with a wall clock set back ten years."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -201,31 +201,31 @@ def test_a_restart_goes_on_where_it_stopped_and_counts_up() -> None:
         await runners[2].members.stop()
         await runners[2].end.crash()
         clock.offset_ms -= 10 * 365 * 24 * 3_600_000
-        again = Runner(network, "cedar", port=102, clock=clock, disk=runners[2].disk, actor=99)
-        # Alone yet, it knows all it knew, and dials those members itself.
-        assert again.members.view.nodes == NAMES[:3]
-        assert again.members.view.up == (False, False, True)
-        assert sorted(again.end.wanted) == ["amber", "birch"]
-        runners[2] = again
+        restarted = Runner(network, "cedar", port=102, clock=clock, disk=runners[2].disk, actor=99)
+        # Before it has any link, it knows its stored members, and dials them itself.
+        assert restarted.members.view.nodes == NAMES[:3]
+        assert restarted.members.view.up == (False, False, True)
+        assert sorted(restarted.end.wanted) == ["amber", "birch"]
+        runners[2] = restarted
         await agreed(runners)
         after = runners[0].members.member(NodeId("cedar"))
         assert after is not None
         assert after.incarnation > before.incarnation
         assert (after.actor, after.directory) == (99, 102)
-        assert again.members.statistics().rivals == 0
+        assert restarted.members.statistics().rivals == 0
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_restored_back_up_counts_on_from_where_the_cluster_saw_it() -> None:
-    """M3: with an incarnation that the cluster has long passed, its record would be ignored for ever."""
+def test_a_restored_backup_raises_its_incarnation_above_the_one_that_the_cluster_saw() -> None:
+    """M3: with its old incarnation, the cluster would ignore its record forever."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
-        back_up = Disk()
-        back_up.update(runners[1].disk)
+        backup = Disk()
+        backup.update(runners[1].disk)
         for actor in (50, 51, 52):
             await runners[1].end.crash()
             await runners[1].members.stop()
@@ -233,7 +233,7 @@ def test_a_restored_back_up_counts_on_from_where_the_cluster_saw_it() -> None:
             await agreed(runners)
         await runners[1].end.crash()
         await runners[1].members.stop()
-        runners[1] = Runner(network, "birch", port=101, clock=clock, disk=back_up, actor=60)
+        runners[1] = Runner(network, "birch", port=101, clock=clock, disk=backup, actor=60)
         await agreed(runners)
         record = runners[0].members.member(NodeId("birch"))
         assert record is not None
@@ -246,7 +246,7 @@ def test_a_restored_back_up_counts_on_from_where_the_cluster_saw_it() -> None:
 
 
 def test_a_second_process_of_a_live_id_is_refused() -> None:
-    """M4, Z5: a cloned directory has the same id and the same directory number; only the run differs."""
+    """M4, Z5: a cloned directory has the same node id and directory number. Only the actor differs."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -263,32 +263,32 @@ def test_a_second_process_of_a_live_id_is_refused() -> None:
     run(scenario())
 
 
-def test_of_two_processes_that_never_meet_one_stops() -> None:
-    """M4: each is linked elsewhere; others carry their records to and fro, so both hear of it."""
+def test_one_of_two_duplicate_processes_stops_even_if_they_share_no_peer() -> None:
+    """M4: each is linked to a different node, and gossip carries each one's record to the other."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
-        one = Runner(network, "amber", port=100, clock=clock, founder=True)
-        other = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
+        first = Runner(network, "amber", port=100, clock=clock, founder=True)
+        second = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
         real = Runner(network, "cedar", port=102, clock=clock, actor=1, seeds=(100,))
         clone = Runner(network, "cedar", port=103, clock=clock, directory=102, actor=2, seeds=(101,))
         faults: list[str] = []
         clone.members.on_fault = faults.append
         for _ in range(40):
             await settle()
-            for runner in (one, other, real, clone):
+            for runner in (first, second, real, clone):
                 await runner.members.round()
-            await idle(one, other, real, clone)
+            await idle(first, second, real, clone)
         assert "duplicate" in clone.members.fault
         assert faults == [clone.members.fault]
         assert real.members.fault == ""
-        await ended(one, other, real, clone)
+        await ended(first, second, real, clone)
 
     run(scenario())
 
 
-def test_a_node_that_left_is_gone_for_good() -> None:
-    """M3, Z26: neither its directory nor an old copy of it comes back, wherever it knocks; a new one may."""
+def test_a_node_that_has_left_cannot_return_with_its_old_directory() -> None:
+    """M3, Z26: no node admits its directory or an old copy of it. A new directory may join."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -307,15 +307,15 @@ def test_a_node_that_left_is_gone_for_good() -> None:
         await leaver.members.stop()
         with pytest.raises(WrongFormat, match="left the cluster"):
             Runner(network, "cedar", port=102, clock=clock, disk=leaver.disk)
-        revenant = Runner(network, "cedar", port=102, clock=clock, disk=old, actor=77)
+        old_copy = Runner(network, "cedar", port=102, clock=clock, disk=old, actor=77)
         await settle()
-        assert revenant.end.links == {}
-        assert revenant.end.refusals
-        assert revenant.end.refusals
-        assert revenant.end.refusals
-        assert all("left the cluster" in reason for reason in revenant.end.refusals)
-        await revenant.end.crash()
-        await revenant.members.stop()
+        assert old_copy.end.links == {}
+        assert old_copy.end.refusals
+        assert old_copy.end.refusals
+        assert old_copy.end.refusals
+        assert all("left the cluster" in reason for reason in old_copy.end.refusals)
+        await old_copy.end.crash()
+        await old_copy.members.stop()
         fresh = Runner(network, "cedar", port=102, clock=clock, directory=202, seeds=(100,))
         await agreed([*runners[:2], fresh])
         assert runners[1].states["cedar"] == "alive"
@@ -324,8 +324,9 @@ def test_a_node_that_left_is_gone_for_good() -> None:
     run(scenario())
 
 
-def test_a_revenant_that_got_in_is_put_out_again() -> None:
-    """M3: it may knock where the news of its leaving has not come yet. Its record loses, its link ends."""
+def test_a_departed_node_that_was_readmitted_is_expelled_again() -> None:
+    """M3: it may connect to a node that has not yet heard that it left. Its record loses, and its link
+    closes."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -337,28 +338,28 @@ def test_a_revenant_that_got_in_is_put_out_again() -> None:
         await runners[2].members.leave()
         await runners[2].end.crash()
         await runners[2].members.stop()
-        revenant = Runner(
+        old_copy = Runner(
             network, "cedar", port=302, clock=clock, disk=old, directory=102, actor=77, seeds=(101,)
         )
         await settle()
         assert "cedar" in runners[1].end.links
-        await idle(*runners[:2], revenant)
+        await idle(*runners[:2], old_copy)
         network.heal()
         for _ in range(4):
             await settle()
-            for runner in (*runners[:2], revenant):
+            for runner in (*runners[:2], old_copy):
                 await runner.members.round()
-            await idle(*runners[:2], revenant)
+            await idle(*runners[:2], old_copy)
         assert [runner.states["cedar"] for runner in runners[:2]] == ["left", "left"]
         assert "cedar" not in {**runners[0].end.links, **runners[1].end.links}
-        assert any("left the cluster" in reason for reason in revenant.end.refusals)
-        await ended(*runners[:2], revenant)
+        assert any("left the cluster" in reason for reason in old_copy.end.refusals)
+        await ended(*runners[:2], old_copy)
 
     run(scenario())
 
 
-def test_a_node_of_the_layout_does_not_leave() -> None:
-    """Leaving with data in hand would be a failure called a departure."""
+def test_a_node_in_the_layout_cannot_leave() -> None:
+    """Leaving while it still holds data would amount to a failure."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -379,8 +380,8 @@ def test_a_node_of_the_layout_does_not_leave() -> None:
     run(scenario())
 
 
-def test_leaving_unheard_is_said_so() -> None:
-    """Whoever switches the machine off now leaves a dead member behind."""
+def test_leaving_without_reaching_another_node_is_reported() -> None:
+    """An operator who switched the machine off now would leave a dead member behind."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -412,44 +413,45 @@ def test_leaving_unheard_is_said_so() -> None:
         (Identity("", "", NodeId("x"), 1, 0), ""),
     ],
 )
-def test_strangers_are_told_why(identity: Identity, reason: str) -> None:
-    """Two clusters that meet by a wrong seed list must not become one; who is not born may ask."""
+def test_a_refused_peer_gets_the_reason(identity: Identity, reason: str) -> None:
+    """Two clusters that meet through a wrong seed list must not merge. A node without a cluster may join."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
-        found = runners[0].members.admit(identity)
-        assert reason in found
-        assert bool(reason) == bool(found)
+        refusal = runners[0].members.admit(identity)
+        assert reason in refusal
+        assert bool(reason) == bool(refusal)
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_node_that_is_not_born_is_no_member() -> None:
-    """It may JOIN and nothing else: it holds nothing, whatever the layout says of its id."""
+def test_a_node_without_an_identity_record_is_not_a_member() -> None:
+    """It may send JOIN and nothing else. It holds no data, whatever the layout says about its id."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         await committed(runners)
         await runners[1].end.crash()
-        unborn = End(network, Identity("test", "", NodeId("birch"), 5, 0), 500)
-        await unborn.transport.start()
-        unborn.transport.introduce(runners[0].end.address)
+        joiner = End(network, Identity("test", "", NodeId("birch"), 5, 0), 500)
+        await joiner.transport.start()
+        joiner.transport.introduce(runners[0].end.address)
         await settle()
-        assert "amber" in unborn.links
+        assert "amber" in joiner.links
         assert runners[0].members.view.up == (True, False)
         for kind in (Kind.GOSSIP, Kind.VOTE):
             with pytest.raises(InvalidRequest, match="not a member"):
-                await unborn.call(NodeId("amber"), kind, b"", timeout_ms=1)
+                await joiner.call(NodeId("amber"), kind, b"", timeout_ms=1)
         await ended(*runners)
 
     run(scenario())
 
 
-def test_a_wiped_node_comes_back_as_a_new_life() -> None:
-    """The disk is lost, the id stays: it is let in, and its old disk is not, should that turn up."""
+def test_a_wiped_node_rejoins_with_a_new_directory() -> None:
+    """The node keeps its id after losing its disk. It is admitted, and its old disk is refused if it
+    returns."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -481,7 +483,7 @@ def test_a_wiped_node_comes_back_as_a_new_life() -> None:
 
 
 def test_revert_spreads_like_a_change() -> None:
-    """What one takes back must not be committed by another."""
+    """A change that one node has reverted must not be committed by another."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -497,27 +499,27 @@ def test_revert_spreads_like_a_change() -> None:
     run(scenario())
 
 
-def test_what_else_is_shared_travels_along() -> None:
-    """Buckets and whatever comes later need no gossip of their own."""
+def test_other_shared_tables_spread_with_the_same_gossip() -> None:
+    """Buckets and future tables need no gossip protocol of their own."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
-        one, other = SharedWords("words", "a"), SharedWords("words", "b")
-        first = Runner(network, "amber", port=100, clock=clock, founder=True, shared=(one,))
-        second = Runner(network, "birch", port=101, clock=clock, seeds=(100,), shared=(other,))
+        mine, theirs = SharedWords("words", "a"), SharedWords("words", "b")
+        first = Runner(network, "amber", port=100, clock=clock, founder=True, shared=(mine,))
+        second = Runner(network, "birch", port=101, clock=clock, seeds=(100,), shared=(theirs,))
         await agreed([first, second])
-        assert one.words == other.words == {"a", "b"}
-        one.add("c")
+        assert mine.words == theirs.words == {"a", "b"}
+        mine.add("c")
         first.members.local_change()
         await idle(first, second)
-        assert "c" in other.words
+        assert "c" in theirs.words
         await ended(first, second)
 
     run(scenario())
 
 
-def test_a_local_change_is_told_to_a_few_with_the_news_in_the_first_message() -> None:
-    """Known digests of the others tell what they lack; the rest of the cluster hears of it in rounds."""
+def test_a_local_change_is_pushed_to_a_few_peers_in_one_message_each() -> None:
+    """The peers' known digests show what they lack. The other nodes learn of it in gossip rounds."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -537,8 +539,8 @@ def test_a_local_change_is_told_to_a_few_with_the_news_in_the_first_message() ->
     run(scenario())
 
 
-def test_seeds_are_met_now_and_then() -> None:
-    """Dynamo 4.8.2: parts that grew apart find each other at the seeds."""
+def test_every_few_rounds_a_node_gossips_with_a_seed() -> None:
+    """Dynamo 4.8.2: the seeds reunite the parts of a logically partitioned cluster."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -557,8 +559,8 @@ def test_seeds_are_met_now_and_then() -> None:
     run(scenario())
 
 
-def test_a_node_that_does_not_answer_is_counted_and_holds_nobody_up() -> None:
-    """A process that hangs keeps its link for a while; gossip goes on with the others."""
+def test_an_unresponsive_node_is_counted_as_failed_and_does_not_block_gossip() -> None:
+    """A process that hangs keeps its link for a while, and gossip continues with the other nodes."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -577,7 +579,7 @@ def test_a_node_that_does_not_answer_is_counted_and_holds_nobody_up() -> None:
 
 
 def test_rounds_do_not_pile_up() -> None:
-    """With every node silent and a short interval, only so many calls wait at once."""
+    """With every node silent and a short interval, the number of pending calls is still bounded."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -594,7 +596,7 @@ def test_rounds_do_not_pile_up() -> None:
             members._spawn(members.round)
         members._begin_round()
         await asyncio.sleep(0)
-        # Those, and the one that times the rounds.
+        # Those tasks, plus the one that schedules the rounds.
         assert len(members._tasks) == TASKS_MAX + 1
         held.set()
         await idle(*runners)
@@ -603,13 +605,13 @@ def test_rounds_do_not_pile_up() -> None:
     run(scenario())
 
 
-def kept(runner: Runner) -> LayoutState:
-    """The layout as the next start would have it."""
+def stored_layout(runner: Runner) -> LayoutState:
+    """The layout state that the next start would load."""
     return open_layout(runner.members.node_info, runner.disk)
 
 
-def test_a_full_disk_delays_what_is_kept_and_loses_nothing() -> None:
-    """A node without room stays a member, and writes it all down as soon as it can."""
+def test_a_full_disk_delays_persistence_and_loses_nothing() -> None:
+    """A node without free space stays a member, and stores its state as soon as it can."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -617,17 +619,17 @@ def test_a_full_disk_delays_what_is_kept_and_loses_nothing() -> None:
         runners[1].disk.full = True
         runners[0].members.stage(LayoutChange("join", NodeId("birch")))
         await idle(*runners)
-        assert kept(runners[1]).digest() != runners[1].members.state.digest()
+        assert stored_layout(runners[1]).digest() != runners[1].members.state.digest()
         runners[1].disk.full = False
         await runners[1].members.round()
-        assert kept(runners[1]).digest() == runners[1].members.state.digest()
+        assert stored_layout(runners[1]).digest() == runners[1].members.state.digest()
         await ended(*runners)
 
     run(scenario())
 
 
-def test_the_time_of_being_alive_is_kept_now_and_then_and_at_the_end() -> None:
-    """It decides whether a start is refused; each second to the disk would be too dear."""
+def test_the_last_alive_time_is_stored_periodically_and_at_shutdown() -> None:
+    """It decides whether a start is refused, but writing it every second would be too expensive."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -646,8 +648,8 @@ def test_the_time_of_being_alive_is_kept_now_and_then_and_at_the_end() -> None:
     run(scenario())
 
 
-def test_nodes_at_rest_send_next_to_nothing() -> None:
-    """A round between equal nodes is a hundred bytes or so each way."""
+def test_idle_nodes_send_very_little_gossip() -> None:
+    """A round between nodes with equal state costs about a hundred bytes each way."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -668,8 +670,10 @@ def test_nodes_at_rest_send_next_to_nothing() -> None:
     run(scenario())
 
 
-def test_a_large_layout_is_used_once_its_orders_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They take seconds, in which the event loop has other things to do."""
+def test_a_large_layout_is_used_once_its_preference_lists_are_computed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Computing them takes seconds, and must not block the event loop."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -693,10 +697,11 @@ def test_a_large_layout_is_used_once_its_orders_are_made(monkeypatch: pytest.Mon
     run(scenario())
 
 
-def test_a_node_that_is_back_asks_nobody_by_a_large_layout_of_before(
+def test_a_returning_node_sends_no_requests_by_an_outdated_large_layout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Data may have moved on since: others are down for its requests until the layout of now is in use."""
+    """Data may have moved meanwhile, so it treats the other nodes as down until the current layout is
+    usable."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
@@ -730,7 +735,7 @@ def test_a_node_that_is_back_asks_nobody_by_a_large_layout_of_before(
 
 
 def test_a_feature_waits_for_the_nodes_of_earlier_versions(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a node cannot read is not shared before it has been upgraded; one that is down is remembered."""
+    """Data that a node cannot read is not shared until it is upgraded. A down node's level is remembered."""
 
     async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()

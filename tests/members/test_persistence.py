@@ -1,4 +1,4 @@
-"""Members and layout on disk: written record by record, and read as older versions kept them, too."""
+"""Members and layout on disk: written record by record, and also readable in the format of older versions."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def member(number: int) -> Member:
     return Member(NodeId(f"n{number:03}"), number, 1, number, host="h", zone="z")
 
 
-class Kept(dict[str, bytes]):
-    """Values as the engine has them; ``written`` are the names since the last look."""
+class SystemTable(dict[str, bytes]):
+    """The engine's system values. ``written`` has the names stored since the last ``take_written``."""
 
     def __init__(self) -> None:
         self.written: list[str] = []
@@ -43,14 +43,14 @@ class Kept(dict[str, bytes]):
         self.written.append(name)
 
     def look(self) -> list[str]:
-        found, self.written = self.written, []
-        return found
+        names, self.written = self.written, []
+        return names
 
 
-def opened(kept: Kept) -> tuple[MemberTable, LayoutState]:
+def opened(disk: SystemTable) -> tuple[MemberTable, LayoutState]:
     table, state = MemberTable(), LayoutState(Layout.empty(PARTITIONS))
-    load_members(table, kept)
-    load_layout(state, kept)
+    load_members(table, disk)
+    load_layout(state, disk)
     return table, state
 
 
@@ -58,60 +58,60 @@ def founded() -> LayoutState:
     return LayoutState(Layout.founded(LayoutNode(NodeId("n000"), "h", "z"), PARTITIONS))
 
 
-def test_a_change_writes_what_has_changed_and_a_start_finds_all() -> None:
-    kept, table, state = Kept(), MemberTable(map(member, range(300))), founded()
-    persistence = Persistence(table, state, kept, kept.store)
+def test_only_changed_records_are_written_and_a_restart_loads_all() -> None:
+    disk, table, state = SystemTable(), MemberTable(map(member, range(300))), founded()
+    persistence = Persistence(table, state, disk, disk.store)
     assert not persistence.has_layout
     persistence.store()
     assert persistence.has_layout
-    assert sorted(kept.look()) == sorted([LAYOUT, *(f"{MEMBER}n{number:03}" for number in range(300))])
+    assert sorted(disk.look()) == sorted([LAYOUT, *(f"{MEMBER}n{number:03}" for number in range(300))])
 
     table.put(raised(member(7), member(7)))
     state.stage(LayoutChange("join", NodeId("n007"), host="h7", zone="z"))
     persistence.store()
-    assert kept.look() == [STAGED, f"{MEMBER}n007"]
-    again = opened(kept)
-    assert [found.digest() for found in again] == [table.digest(), state.digest()]
+    assert disk.look() == [STAGED, f"{MEMBER}n007"]
+    again = opened(disk)
+    assert [part.digest() for part in again] == [table.digest(), state.digest()]
 
-    # The next run writes nothing that is there already.
-    Persistence(*again, kept, kept.store).store()
-    assert kept.look() == [LAYOUT]
+    # The next process does not rewrite the member records.
+    Persistence(*again, disk, disk.store).store()
+    assert disk.look() == [LAYOUT]
 
     state.committed(state.plan())
     persistence.store()
-    assert kept.look() == [LAYOUT]
-    assert opened(kept)[1].digest() == state.digest()
+    assert disk.look() == [LAYOUT]
+    assert opened(disk)[1].digest() == state.digest()
 
 
-def test_what_a_full_disk_did_not_take_is_written_by_the_next_call() -> None:
-    kept, table, state = Kept(), MemberTable(map(member, range(5))), founded()
-    persistence = Persistence(table, state, kept, kept.store)
-    for kept.room in (0, 1, 3):
+def test_what_a_full_disk_refused_is_written_by_the_next_call() -> None:
+    disk, table, state = SystemTable(), MemberTable(map(member, range(5))), founded()
+    persistence = Persistence(table, state, disk, disk.store)
+    for disk.room in (0, 1, 3):
         with pytest.raises(StorageFull):
             persistence.store()
-    kept.room = 100
+    disk.room = 100
     persistence.store()
-    assert [found.digest() for found in opened(kept)] == [table.digest(), state.digest()]
+    assert [part.digest() for part in opened(disk)] == [table.digest(), state.digest()]
 
 
-def test_a_table_that_an_older_version_kept_as_one_value_opens_whole() -> None:
-    """Later records win over those in it."""
-    kept, table = Kept(), MemberTable(map(member, range(5)))
-    kept[MEMBERS] = table.export()
-    kept[LAYOUT] = founded().export()
-    found, state = opened(kept)
-    assert (found.digest(), state.digest()) == (table.digest(), founded().digest())
-    Persistence(found, state, kept, kept.store).store()
-    assert LAYOUT not in kept.look()
+def test_a_table_that_an_older_version_stored_as_one_value_is_loaded() -> None:
+    """Records that are stored later override those in it."""
+    disk, table = SystemTable(), MemberTable(map(member, range(5)))
+    disk[MEMBERS] = table.export()
+    disk[LAYOUT] = founded().export()
+    loaded, state = opened(disk)
+    assert (loaded.digest(), state.digest()) == (table.digest(), founded().digest())
+    Persistence(loaded, state, disk, disk.store).store()
+    assert LAYOUT not in disk.look()
     later = raised(member(3), member(3))
-    found.put(later)
-    Persistence(found, state, kept, kept.store).store()
-    assert opened(kept)[0].get(later.node) == later
+    loaded.put(later)
+    Persistence(loaded, state, disk, disk.store).store()
+    assert opened(disk)[0].get(later.node) == later
 
 
 @pytest.mark.parametrize("name", [MEMBERS, f"{MEMBER}n001", LAYOUT, STAGED])
 def test_a_value_that_cannot_be_read_is_an_error_at_the_start(name: str) -> None:
-    kept = Kept()
-    kept[name] = b"\xff"
+    disk = SystemTable()
+    disk[name] = b"\xff"
     with pytest.raises(CorruptRecord, match="cannot read the stored"):
-        opened(kept)
+        opened(disk)

@@ -1,4 +1,4 @@
-"""Plans: what moves, what it costs, what is not met, and what is refused."""
+"""Layout plans: what moves, what it costs, which goals are violated, and what is refused."""
 
 from __future__ import annotations
 
@@ -37,15 +37,15 @@ def staged(base: Layout, *changes: LayoutChange) -> LayoutState:
     return state
 
 
-def test_gains_are_told_by_name() -> None:
-    """Nodes are told apart by name, as their numbers change; order within a partition does not matter."""
+def test_gains_are_reported_by_node_name() -> None:
+    """Node numbers change between layouts, but names do not. The order within a partition is irrelevant."""
     after = layout(2, (A, C, D), [[0, 2], [1, 2], [0, 1], [1, 0]])
     assert gains(BEFORE, after, 2) == {D: [0, 1]}
     assert gains(after, BEFORE, 2) == {B: [0, 1]}
 
 
 def test_more_replicas_are_gains_and_fewer_are_none() -> None:
-    """One node becomes three, and two."""
+    """One node grows to three, which then shrink to two."""
     alone = Layout.founded(LayoutNode(A), 2)
     three = changed(alone, LayoutChange("join", B), LayoutChange("join", C))
     assert gains(alone, three, 3) == {B: [0, 1], C: [0, 1]}
@@ -58,7 +58,7 @@ def test_more_replicas_are_gains_and_fewer_are_none() -> None:
 def test_gains_lead_from_one_layout_to_the_other(
     old: tuple[LayoutNode, ...], new: tuple[LayoutNode, ...], replicas: int
 ) -> None:
-    """With what the way back gains taken away they give exactly the new owners."""
+    """Removing the gains of the reverse change and adding these gives exactly the new owners."""
     before, after = layout_of(old, 16, replicas), layout_of(new, 16, replicas)
     held = [{before.names[number] for number in row} for row in before.assignment.tolist()]
     for node, partitions in gains(after, before, replicas).items():
@@ -71,7 +71,7 @@ def test_gains_lead_from_one_layout_to_the_other(
     assert held == [{after.names[number] for number in row} for row in after.assignment.tolist()]
 
 
-def test_plan_tells_what_each_node_holds_receives_and_in_bytes() -> None:
+def test_plan_reports_the_partitions_and_bytes_that_each_node_holds_and_receives() -> None:
     """Each replica that moves counts with the average size."""
     base = changed(Layout.founded(LayoutNode(A), 8), LayoutChange("join", B), LayoutChange("join", C))
     plan = staged(base, LayoutChange("replace", B, other=D)).plan(partition_bytes=15)
@@ -90,15 +90,15 @@ def test_plan_tells_what_each_node_holds_receives_and_in_bytes() -> None:
 
 
 def test_plan_changes_nothing() -> None:
-    """It is a look ahead, and the same one as often as one looks."""
+    """A plan is a preview, and repeated calls give the same one."""
     state = staged(Layout.founded(LayoutNode(A), 8), LayoutChange("join", B))
     before = state.export()
     assert state.plan().after is state.plan().after
     assert state.export() == before
 
 
-def test_what_is_left_of_a_large_plan_takes_milliseconds() -> None:
-    """All else is done ahead, on another thread: the event loop has other things to do."""
+def test_a_precomputed_large_plan_takes_only_milliseconds() -> None:
+    """The rest is computed ahead on another thread, so that it does not block the event loop."""
     rows = np.arange(3 * 16_384, dtype=np.uint16).reshape(-1, 3) % 200
 
     def took_ns() -> int:
@@ -114,10 +114,10 @@ def test_what_is_left_of_a_large_plan_takes_milliseconds() -> None:
     assert any(took_ns() < 20_000_000 for _ in range(3))
 
 
-# ---- data moves, one change at a time ----
+# Rebalancing handles one change at a time.
 
 
-def test_next_change_waits_for_the_data_of_the_last_one() -> None:
+def test_next_commit_waits_until_the_last_rebalancing_has_finished() -> None:
     state = staged(Layout.founded(LayoutNode(A), 8), LayoutChange("join", B), LayoutChange("join", C))
     assert state.committed(state.plan()).width == 3
     state.stage(LayoutChange("leave", B))
@@ -127,23 +127,22 @@ def test_next_change_waits_for_the_data_of_the_last_one() -> None:
     assert state.plan().refusal == ""
 
 
-def test_keys_of_buckets_with_other_n_change_owners_elsewhere() -> None:
-    """A bucket with n = 1 lives on the first node alone, one with n = 4 on a fallback as well: their keys
-    change owners where the others' do not.
-    """
+def test_the_partitions_that_change_owners_depend_on_n() -> None:
+    """A bucket with n = 1 lives only on the first node, and one with n = 4 also on a fallback. Their keys
+    therefore change owners in partitions where those of other buckets do not."""
     rows = BEFORE.assignment.tolist()
-    turned = layout(2, (A, B, C), [[1, 0], *rows[1:]])
-    assert gains(BEFORE, turned, 2) == {}
-    assert owners_change(BEFORE, turned, 2) == []
-    assert owners_change(BEFORE, turned, 1) == [0]
+    reordered = layout(2, (A, B, C), [[1, 0], *rows[1:]])
+    assert gains(BEFORE, reordered, 2) == {}
+    assert owners_change(BEFORE, reordered, 2) == []
+    assert owners_change(BEFORE, reordered, 1) == [0]
     assert owners_change(BEFORE, layout(2, (A, B, C, D), rows), 4) == [0, 1, 2, 3]
 
 
-# ---- what cannot be met ----
+# Violations.
 
 
 @pytest.mark.parametrize(
-    ("nodes", "told"),
+    ("nodes", "expected"),
     [
         (nodes_of(3), []),
         (nodes_of(6, hosts=3, zones=3), []),
@@ -173,27 +172,27 @@ def test_keys_of_buckets_with_other_n_change_owners_elsewhere() -> None:
     ],
     ids=["met", "labels met", "nodes", "hosts", "zones", "capacity", "labels contradict"],
 )
-def test_plan_tells_what_is_not_met(nodes: tuple[LayoutNode, ...], told: list[str]) -> None:
-    """People decide whether it is good enough; none of it prevents a commit."""
-    found = violations(layout_of(nodes))
-    assert [text for text in found if text in told] == told
-    assert len(found) == len(told) or "host x" in found[1]
+def test_plan_reports_violations(nodes: tuple[LayoutNode, ...], expected: list[str]) -> None:
+    """The operator decides whether the layout is good enough. No violation prevents a commit."""
+    reported = violations(layout_of(nodes))
+    assert [text for text in reported if text in expected] == expected
+    assert len(reported) == len(expected) or "host x" in reported[1]
 
 
-def test_hand_made_layout_that_could_be_better_is_told_apart() -> None:
-    """Uneven by choice of the placement, not for want of nodes: worth a look at the placement."""
+def test_avoidable_imbalance_is_blamed_on_the_placement() -> None:
+    """The layout is uneven although there are enough nodes, so the placement needs attention."""
     rows = [[0, 1]] * 8
     (text,) = violations(layout(2, (A, B, C), rows))
     assert text.endswith("a better placement was not found")
 
 
 def test_empty_layout_violates_nothing() -> None:
-    """There is nobody to hold anything."""
+    """It has no nodes."""
     assert violations(Layout.empty(8)) == []
 
 
-def test_plan_is_told_in_words() -> None:
-    """As the log has it once it is committed."""
+def test_plan_is_summarized_in_words() -> None:
+    """The log shows this text once the plan is committed."""
     state = LayoutState(layout_of(nodes_of(5)))
     for node in nodes_of(8)[5:7]:
         state.stage(LayoutChange("join", NodeId(node.node), node.capacity, node.host, node.zone))

@@ -1,4 +1,4 @@
-"""Preference lists: who stands in for whom, alike on every node."""
+"""Preference lists: the order of fallbacks, which every node computes alike."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def test_load_of_a_node_that_leaves_spreads_over_all_others() -> None:
     assert max(received.values()) <= 2 + 3 * 1024 / 10 / 9
 
 
-def plain_order(layout: Layout, partition: int) -> list[int]:
-    """The rule as it reads: the least used host, then zone, then the least score."""
+def naive_order(layout: Layout, partition: int) -> list[int]:
+    """A direct implementation of the rule: the least used host, then zone, then the lowest score."""
     hosts, zones = hosts_of(layout), zones_of(layout)
     scores = scores_of(layout.names, layout.partitions)[partition].tolist()
     row = layout.assignment[partition].tolist()
@@ -35,25 +35,30 @@ def plain_order(layout: Layout, partition: int) -> list[int]:
         used_hosts = Counter(hosts[number] for number in row)
         used_zones = Counter(zones[number] for number in row)
         rest = [number for number in range(len(layout.nodes)) if number not in row]
-        row.append(min(rest, key=lambda at: (used_hosts[hosts[at]], used_zones[zones[at]], scores[at])))
+        row.append(
+            min(
+                rest,
+                key=lambda number: (used_hosts[hosts[number]], used_zones[zones[number]], scores[number]),
+            )
+        )
     return row
 
 
 @settings(max_examples=150)
 @given(clusters(nodes_max=12), st.integers(1, 4))
-def test_order_is_what_its_rule_says(nodes: tuple[LayoutNode, ...], replicas: int) -> None:
-    """Sorted in a few passes over arrays, it equals choosing one fallback after the other."""
+def test_order_matches_the_naive_rule(nodes: tuple[LayoutNode, ...], replicas: int) -> None:
+    """The vectorized sort equals choosing one fallback at a time."""
     layout = layout_of(nodes, 16, replicas)
     for partition in range(layout.partitions):
-        assert layout.order[partition].tolist() == plain_order(layout, partition)
+        assert layout.order[partition].tolist() == naive_order(layout, partition)
 
 
 def test_fallbacks_of_a_node_are_all_other_nodes() -> None:
-    """When a node is down, everybody stands in for a part of it."""
+    """When a node is down, every other node is the fallback for some of its partitions."""
     layout = layout_of(nodes_of(20), 1024)
-    stands_in = Counter(layout.order[(layout.assignment == 7).any(axis=1), 3].tolist())
-    assert len(stands_in) == 19
-    assert max(stands_in.values()) < 3 * 154 / 19
+    fallback_counts = Counter(layout.order[(layout.assignment == 7).any(axis=1), 3].tolist())
+    assert len(fallback_counts) == 19
+    assert max(fallback_counts.values()) < 3 * 154 / 19
 
 
 def test_order_and_scores_are_pinned() -> None:

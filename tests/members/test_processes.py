@@ -1,4 +1,4 @@
-"""Nodes of several processes in a layout: no list has a node twice, and a node divides its own data."""
+"""Multi-process nodes in a layout: no list has a node twice, and each node divides its own data."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_division_is_even_and_moves_only_to_the_new_process(partitions: int) -> 
 
 @given(layouts(), st.data())
 def test_no_key_has_two_copies_on_one_node(layout: Layout, data: st.DataObject) -> None:
-    """This holds for every N, also above the number of nodes, and for the fallbacks that stand in."""
+    """This holds for every N, also above the number of nodes, and with fallbacks."""
     up = data.draw(st.sets(st.sampled_from(layout.names)))
     view = View(1, layout, layout.names[0], up)
     by_site = ",".join(f"{zone}=2" for zone in sorted({node.zone for node in layout.nodes}))
@@ -73,7 +73,7 @@ def test_processes_change_no_list_of_nodes(layout: Layout) -> None:
     assert (layout.width, layout.majority) == (whole.width, whole.majority)
 
 
-def test_no_process_stands_in_on_a_single_node() -> None:
+def test_a_single_node_uses_no_process_as_a_fallback() -> None:
     """A fallback would answer that the keys of the dead process do not exist."""
     layout = layout_of(nodes_of(1)).with_processes({A: 4})
     view = View(1, layout, A, {f"{A}~2", f"{A}~4"})
@@ -91,7 +91,7 @@ def test_equal_nodes_have_a_partition_in_the_same_process() -> None:
     assert all(len({*map(process_number, row)}) == 1 for row in named(layout, owners_of(layout, 3)))
 
 
-def test_requests_are_passed_on_within_the_node() -> None:
+def test_requests_are_forwarded_within_the_node() -> None:
     layout = layout_of(nodes_of(3)).with_processes(dict.fromkeys((A, B, C), 3))
     view = View(1, layout, NodeId(f"{B}~3"), layout.names)
     assert {view.nodes[number] for number in selection.coordinators(view.targets(3))} == {
@@ -101,7 +101,7 @@ def test_requests_are_passed_on_within_the_node() -> None:
     }
 
 
-def test_changes_are_those_of_whole_nodes() -> None:
+def test_layout_changes_apply_to_whole_nodes() -> None:
     whole = layout_of(nodes_of(3))
     layout = whole.with_processes({A: 3, B: 2})
     for change, counts in (
@@ -126,7 +126,7 @@ def test_plan_shows_whole_nodes() -> None:
     assert document["violations"] == ["3 replicas are configured, but there are only 2 nodes"]
 
 
-def test_changes_that_do_not_fit() -> None:
+def test_changes_that_name_a_process_or_exceed_the_process_limit_are_refused() -> None:
     state = LayoutState(layout_of(nodes_of(4)).with_processes(dict.fromkeys((A, B, C, D), 60)))
     with pytest.raises(InvalidRequest, match=f"{A}~2 is a process of node {A}: specify the node"):
         state.stage(LayoutChange("leave", NodeId(f"{A}~2")))

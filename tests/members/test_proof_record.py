@@ -68,9 +68,9 @@ def test_a_downgrade_and_the_next_upgrade_keep_the_number_of_a_partial_proof(sto
     record = opened(disk)
     record.merge(GossipedProofs(FIRST, FIRST))
     record.record_partial(stored)
-    told = as_version_0_4(disk)
-    assert told.recorded == Proof(1, 2**62 + stored.number)
-    assert peer.is_old_copy(0, told) == is_old
+    gossiped = as_version_0_4(disk)
+    assert gossiped.recorded == Proof(1, 2**62 + stored.number)
+    assert peer.is_old_copy(0, gossiped) == is_old
     assert opened(disk).merge(peer.to_gossip()) != is_old
     assert opened(disk).to_gossip().partial.number == stored.number
 

@@ -1,4 +1,4 @@
-"""When a layout may take its next step, and who must get data for it."""
+"""When a layout may take its next rebalancing step, and which nodes must receive data for it."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from sadik.members.rebalancing_reports import (
 )
 from tests.members.layouts import changed, clusters, layout_of, nodes_of
 
-THREE, ONE = [CopiesChange(3, 3)], [CopiesChange(1, 1)]
+THREE_REPLICAS, ONE_REPLICA = [CopiesChange(3, 3)], [CopiesChange(1, 1)]
 N0, N1, N2, N9 = (NodeId(name) for name in ("n000", "n001", "n002", "n009"))
 
 
 def joined() -> Layout:
-    """Three nodes, and a fourth that has just come."""
+    """Three nodes, and a fourth that has just joined."""
     before = layout_of(nodes_of(3))
     return replace(changed(before, LayoutChange("join", N9)), before=before, step=COPYING)
 
@@ -40,33 +40,36 @@ def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()
     return reports
 
 
-def test_step_waits_for_every_node_that_is_there() -> None:
+def test_step_waits_for_every_linked_node() -> None:
     layout = joined()
     assert (
-        waits_for(layout, RebalancingReports(), layout.all_nodes, THREE)
+        waits_for(layout, RebalancingReports(), layout.all_nodes, THREE_REPLICAS)
         == "no node has applied the layout yet"
     )
-    assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.all_nodes, THREE)
-    assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE) == ""
+    assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.all_nodes, THREE_REPLICAS)
+    assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE_REPLICAS) == ""
     assert "no node" in waits_for(
-        layout.advanced(), reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE
+        layout.advanced(), reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE_REPLICAS
     )
 
 
 def test_step_does_not_wait_for_a_node_without_any_link() -> None:
     layout = joined()
-    assert waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, THREE) == ""
-    # One that still hears it might be asked together with it.
+    assert (
+        waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, THREE_REPLICAS)
+        == ""
+    )
+    # A node that still has a link to it might send it requests.
     partly = reports_of(layout, N0, N1, unlinked=(N2,))
     partly.put(RebalancingReport(N9, 1, 1, layout.mark))
-    assert "n002" in waits_for(layout, partly, layout.all_nodes, THREE)
+    assert "n002" in waits_for(layout, partly, layout.all_nodes, THREE_REPLICAS)
 
 
-def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
-    """One of two that are down had acted by the step, with links to everybody."""
+def test_step_ignores_isolated_nodes_unless_they_share_a_changing_partition() -> None:
+    """One of the two down nodes had applied the step, while it still had links to all nodes."""
     before = layout_of(nodes_of(9), 4)
     layout = replace(changed(before, LayoutChange("leave", N0)), before=before, step=COPYING)
-    changing = changing_partitions(layout, THREE[0])
+    changing = changing_partitions(layout, THREE_REPLICAS[0])
     replicas = {
         partition: {side.names[i] for side in (before, layout) for i in side.order[partition, :3]}
         for partition in changing
@@ -74,29 +77,29 @@ def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
     acted, late = next(
         pair
         for pair in combinations(layout.names, 2)
-        if not any({*pair} <= them for them in replicas.values())
+        if not any({*pair} <= nodes for nodes in replicas.values())
     )
     reports = reports_of(layout, *({*layout.all_nodes} - {acted, late}), unlinked=(acted, late))
     reports.put(RebalancingReport(acted, 1, 1, layout.mark))
-    assert waits_for(layout, reports, layout.all_nodes, THREE) == ""
-    # Two that might answer requests among themselves.
+    assert waits_for(layout, reports, layout.all_nodes, THREE_REPLICAS) == ""
+    # These two might form a quorum by themselves.
     acted, late = next(
-        pair for pair in combinations(layout.names, 2) if any({*pair} <= them for them in replicas.values())
+        pair for pair in combinations(layout.names, 2) if any({*pair} <= nodes for nodes in replicas.values())
     )
     reports = reports_of(layout, *({*layout.all_nodes} - {acted, late}), unlinked=(acted, late))
     reports.put(RebalancingReport(acted, 1, 1, layout.mark))
-    assert "most replicas" in waits_for(layout, reports, layout.all_nodes, THREE)
+    assert "most replicas" in waits_for(layout, reports, layout.all_nodes, THREE_REPLICAS)
 
 
-def test_step_waits_where_a_quorum_may_be_among_those_away() -> None:
-    """Two of three replicas could go on by the step before, without anybody here."""
+def test_step_waits_if_the_absent_nodes_could_form_a_quorum() -> None:
+    """Two of three replicas could keep serving by the previous step, without any reachable node."""
     layout = joined()
     assert "most replicas" in waits_for(
-        layout, reports_of(layout, N0, N9, unlinked=(N1, N2)), layout.all_nodes, THREE
+        layout, reports_of(layout, N0, N9, unlinked=(N1, N2)), layout.all_nodes, THREE_REPLICAS
     )
-    # Of buckets with one copy each node that is away may hold the only one.
+    # For buckets with one replica, each absent node may hold the only one.
     assert "most replicas" in waits_for(
-        layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, ONE
+        layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, ONE_REPLICA
     )
 
 
@@ -105,7 +108,7 @@ def test_step_waits_where_a_quorum_may_be_among_those_away() -> None:
 def test_any_read_quorum_of_the_new_replicas_knows_every_write(
     first: tuple, second: tuple, replicas: int, n: int, n_before: int
 ) -> None:
-    """Whoever is in ``incoming`` has all that a quorum of the old replicas had; others have what they had."""
+    """Nodes in ``incoming`` get all that a quorum of the old replicas had. The others keep what they had."""
     before = layout_of(first, 16, replicas)
     layout = replace(layout_of(second, 16, replicas), version=2, before=before, step=COPYING)
     whole = incoming(layout, CopiesChange(n, n_before))
@@ -117,16 +120,16 @@ def test_any_read_quorum_of_the_new_replicas_knows_every_write(
                 assert any(node in writers or partition in whole.get(node, ()) for node in readers)
 
 
-def test_reports_come_together_in_any_order() -> None:
-    one, other = RebalancingReports(), RebalancingReports()
-    one.put(RebalancingReport(N0, 1, 1, 8))
-    one.put(RebalancingReport(N0, 1, 2, 9))
-    other.put(RebalancingReport(N0, 2, 1, 8, (N1,)))
-    other.put(RebalancingReport(N1, 1, 1, 8))
-    exported = one.export()
-    assert one.merge(other.export())
-    assert not other.merge(exported)
-    assert one.digest() == other.digest()
-    assert not one.put(RebalancingReport(N0, 1, 3, 10))
+def test_reports_converge_in_any_order() -> None:
+    first, second = RebalancingReports(), RebalancingReports()
+    first.put(RebalancingReport(N0, 1, 1, 8))
+    first.put(RebalancingReport(N0, 1, 2, 9))
+    second.put(RebalancingReport(N0, 2, 1, 8, (N1,)))
+    second.put(RebalancingReport(N1, 1, 1, 8))
+    exported = first.export()
+    assert first.merge(second.export())
+    assert not second.merge(exported)
+    assert first.digest() == second.digest()
+    assert not first.put(RebalancingReport(N0, 1, 3, 10))
     with pytest.raises(ProtocolError, match="reports"):
-        one.merge(b"\x01")
+        first.merge(b"\x01")

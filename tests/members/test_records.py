@@ -1,4 +1,4 @@
-"""Tables of records by node: a join, whatever the records say, and within a limit."""
+"""Tables with one record per node: merging is a join for any records, and the size is limited."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ NOTES = st.lists(st.builds(Note, st.sampled_from("abcd").map(NodeId), st.integer
 
 
 @given(NOTES, st.randoms())
-def test_tables_that_heard_the_same_are_equal(notes: list[Note], random) -> None:
+def test_tables_that_merged_the_same_records_are_equal(notes: list[Note], random) -> None:
     tables = [Notes(), Notes()]
     for table in tables:
         for note in notes:
             table.merge(msgspec.msgpack.encode([note]))
         random.shuffle(notes)
-    one, other = tables
-    assert (one.digest(), one.export()) == (other.digest(), other.export())
-    assert {note.node: note.rank for note in one.records()} == {
+    first, second = tables
+    assert (first.digest(), first.export()) == (second.digest(), second.export())
+    assert {note.node: note.rank for note in first.records()} == {
         node: max(note.rank for note in notes if note.node == node) for node in {note.node for note in notes}
     }
-    assert not one.merge(other.export())
+    assert not first.merge(second.export())
 
 
 def test_part_of_a_table_is_exported_by_name() -> None:
@@ -51,8 +51,8 @@ def test_part_of_a_table_is_exported_by_name() -> None:
     assert [note.node for note in other.records()] == ["a", "c"]
 
 
-def test_full_table_takes_news_of_its_nodes_and_no_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A peer that makes up names must not fill the memory of all."""
+def test_full_table_accepts_updates_of_known_nodes_but_no_new_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A peer that invents names must not fill the memory of all nodes."""
     monkeypatch.setattr(records, "MEMBERS_MAX", 2)
     table = Notes()
     assert table.merge(msgspec.msgpack.encode([Note(NodeId("a"), 1), Note(NodeId("b"), 1)]))

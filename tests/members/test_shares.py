@@ -1,4 +1,4 @@
-"""Shares: they add up, within what labels allow, and are rounded so that little moves."""
+"""Fair shares add up, stay within the host and zone bounds, and are rounded so that little data moves."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.members.layouts import clusters, nodes_of
 def test_shares_add_up_within_their_bounds(
     nodes: tuple[LayoutNode, ...], partitions: int, replicas: int, data: st.DataObject
 ) -> None:
-    """Every replica has an owner, no node more than all partitions, no group more than its bounds."""
+    """Every replica has an owner, no node exceeds the partition count, and no host or zone its bounds."""
     width = min(replicas, len(nodes))
     bounds = SpreadBounds.of(nodes, width)
     held = data.draw(st.lists(st.integers(0, partitions), min_size=len(nodes), max_size=len(nodes)))
@@ -34,7 +34,7 @@ def test_shares_add_up_within_their_bounds(
 
 
 def test_rounding_favours_those_that_hold_more() -> None:
-    """Three nodes cannot share 8 replicas evenly; who has three keeps them."""
+    """Three nodes cannot share 8 replicas evenly, so a node that has three keeps them."""
     nodes = nodes_of(3)
     bounds = SpreadBounds.of(nodes, 1)
     for held in ([3, 3, 2], [3, 2, 3], [2, 3, 3]):

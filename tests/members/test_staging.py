@@ -1,4 +1,4 @@
-"""Staged changes: what nodes agree on, in whatever order they hear of it, and how it becomes the layout."""
+"""Staged layout changes: how nodes converge on them in any order, and how they become the layout."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ from tests.members.layouts import A, B, C, D, changed, founded, join, layout_of,
     ],
     ids=str,
 )
-def test_change_that_does_not_fit_is_refused_when_staged(change: LayoutChange, reason: str) -> None:
-    """The administrator hears at once, and nothing is staged."""
+def test_invalid_change_is_refused_when_staged(change: LayoutChange, reason: str) -> None:
+    """The administrator gets the error at once, and nothing is staged."""
     state = LayoutState(changed(founded(), join(B)))
     with pytest.raises(InvalidRequest, match=reason):
         state.stage(change)
@@ -45,7 +45,7 @@ def test_change_that_does_not_fit_is_refused_when_staged(change: LayoutChange, r
 
 
 def test_changes_that_contradict_each_other_are_refused() -> None:
-    """One newcomer cannot take two places, and somebody must stay."""
+    """A new node cannot both join and replace another, and at least one node must remain."""
     state = LayoutState(changed(founded(), join(B)))
     state.stage(join(C))
     with pytest.raises(InvalidRequest, match="twice"):
@@ -57,40 +57,39 @@ def test_changes_that_contradict_each_other_are_refused() -> None:
         state.stage(LayoutChange("leave", B))
 
 
-def test_last_change_of_a_node_counts() -> None:
-    """Who stages a second time has changed their mind."""
+def test_last_staged_change_of_a_node_wins() -> None:
     state = LayoutState(changed(founded(), join(B)))
     state.stage(LayoutChange("leave", B))
     state.stage(LayoutChange("weight", B, 50))
     assert [(change.action, change.capacity) for change in state.staged] == [("weight", 50)]
 
 
-def test_capacity_and_labels_of_those_that_come_in() -> None:
-    """A replacement has the old one's capacity unless it says another; a newcomer the default."""
+def test_capacity_and_labels_of_joining_and_replacing_nodes() -> None:
+    """A replacement inherits the old node's capacity unless it sets its own. A new node gets the default."""
     layout = changed(founded(), join(B, capacity=300, host="h1", zone="north"), join(C))
     assert layout.nodes[1:] == (LayoutNode(B, "h1", "north", 300), LayoutNode(C, "", "", 100))
     after = changed(layout, LayoutChange("replace", B, other=D, host="h2"), LayoutChange("leave", C))
     assert after.nodes == (LayoutNode(A), LayoutNode(D, "h2", "", 300))
 
 
-def test_revert_takes_back_what_other_nodes_staged() -> None:
-    """It is a change of its own, above those it takes back, so gossip cannot bring them again."""
-    one, other = LayoutState(founded()), LayoutState(founded())
-    one.stage(join(B))
-    other.merge(one.export())
-    other.stage(join(C))
-    other.revert()
-    assert other.staged == ()
-    assert one.merge(other.export())
-    assert one.staged == ()
-    assert not other.merge(one.export())
-    one.stage(join(B))
-    other.merge(one.export())
-    assert [change.node for change in other.staged] == [B]
+def test_revert_cancels_what_other_nodes_staged() -> None:
+    """A revert is itself a change, with a later timestamp, so gossip cannot restore the cancelled ones."""
+    first, second = LayoutState(founded()), LayoutState(founded())
+    first.stage(join(B))
+    second.merge(first.export())
+    second.stage(join(C))
+    second.revert()
+    assert second.staged == ()
+    assert first.merge(second.export())
+    assert first.staged == ()
+    assert not second.merge(first.export())
+    first.stage(join(B))
+    second.merge(first.export())
+    assert [change.node for change in second.staged] == [B]
 
 
 def test_staged_changes_have_a_limit() -> None:
-    """Staging and taking back for ever does not grow what is gossiped."""
+    """Endless staging and reverting must not grow the gossiped state without bound."""
     state = LayoutState(founded(2))
     for number in range(STAGED_MAX):
         state.stage(join(NodeId(f"n{number}")))
@@ -102,7 +101,7 @@ def test_staged_changes_have_a_limit() -> None:
 
 
 def test_commit_makes_the_next_version_and_clears_what_is_staged() -> None:
-    """Stage, plan, commit: the way of every change."""
+    """Every layout change is staged, planned and committed."""
     state = LayoutState(founded())
     state.stage(join(B))
     plan = state.plan()
@@ -122,16 +121,16 @@ def test_change_staged_after_the_plan_stays_staged() -> None:
 
 
 def test_plan_on_an_old_version_is_refused() -> None:
-    """What it showed is not what would happen any more."""
-    one, other = LayoutState(founded()), LayoutState(founded())
-    for state, node in ((one, B), (other, C)):
+    """The plan no longer shows what the commit would do."""
+    first, second = LayoutState(founded()), LayoutState(founded())
+    for state, node in ((first, B), (second, C)):
         state.stage(join(node))
-    plan = one.plan()
-    other.committed(other.plan())
-    one.merge(other.export())
+    plan = first.plan()
+    second.committed(second.plan())
+    first.merge(second.export())
     with pytest.raises(InvalidRequest, match="version 2"):
-        one.committed(plan)
-    assert one.layout.names == (A, C)
+        first.committed(plan)
+    assert first.layout.names == (A, C)
 
 
 def test_plan_without_changes_cannot_be_committed() -> None:
@@ -142,7 +141,7 @@ def test_plan_without_changes_cannot_be_committed() -> None:
 
 
 def test_same_changes_make_the_same_layout_on_every_node() -> None:
-    """Placement is deterministic: two administrators who commit the same do not disagree."""
+    """Placement is deterministic, so two administrators who commit the same changes do not conflict."""
     base = layout_of(nodes_of(9, hosts=5, zones=2))
     states = [LayoutState(Layout.decode(base.encoded)) for _ in range(2)]
     changes = [
@@ -158,13 +157,13 @@ def test_same_changes_make_the_same_layout_on_every_node() -> None:
 
 
 def test_two_commits_of_one_version_resolve_the_same_everywhere() -> None:
-    """The larger digest wins, whoever hears what first."""
+    """The larger digest wins, in whatever order the nodes learn of them."""
     states = [LayoutState(founded()) for _ in range(4)]
     for state, node in zip(states, (B, C), strict=False):
         state.stage(join(node))
         state.committed(state.plan())
-    one, other = (state.export() for state in states[:2])
-    for state, order in zip(states, ((other,), (one,), (one, other), (other, one)), strict=True):
+    first, second = (state.export() for state in states[:2])
+    for state, order in zip(states, ((second,), (first,), (first, second), (second, first)), strict=True):
         for data in order:
             state.merge(data)
     winner = max(states[0].layout, states[1].layout, key=lambda layout: layout.digest)
@@ -172,17 +171,17 @@ def test_two_commits_of_one_version_resolve_the_same_everywhere() -> None:
     assert len({state.digest() for state in states}) == 1
 
 
-def test_contradiction_that_gossip_brings_about_is_a_refusal() -> None:
-    """Each change fitted where it was staged; together they do not, and the plan says so until one goes."""
-    one, other = (LayoutState(changed(founded(), join(B))) for _ in range(2))
-    one.stage(LayoutChange("leave", A))
-    other.stage(LayoutChange("leave", B))
-    one.merge(other.export())
-    assert "contradict" in one.plan().refusal
-    assert one.plan().receives == {}
-    one.revert()
-    one.stage(LayoutChange("leave", B))
-    assert one.plan().refusal == ""
+def test_changes_that_conflict_only_after_gossip_make_the_plan_a_refusal() -> None:
+    """Each change was valid where it was staged. Together they conflict, until one of them is reverted."""
+    first, second = (LayoutState(changed(founded(), join(B))) for _ in range(2))
+    first.stage(LayoutChange("leave", A))
+    second.stage(LayoutChange("leave", B))
+    first.merge(second.export())
+    assert "contradict" in first.plan().refusal
+    assert first.plan().receives == {}
+    first.revert()
+    first.stage(LayoutChange("leave", B))
+    assert first.plan().refusal == ""
 
 
 def test_vote_agrees_to_the_next_version_of_the_same_layout_only() -> None:
@@ -199,8 +198,8 @@ def test_vote_agrees_to_the_next_version_of_the_same_layout_only() -> None:
     assert "version 2" in vote(state, 2, plan.before.digest)
 
 
-def test_restarted_node_knows_what_it_knew() -> None:
-    """The export is also what is kept on disk."""
+def test_restarted_node_restores_its_staged_changes() -> None:
+    """The export is also the format on disk."""
     state = LayoutState(founded())
     state.stage(join(B))
     again = LayoutState(Layout.empty(16))
@@ -210,7 +209,8 @@ def test_restarted_node_knows_what_it_knew() -> None:
 
 
 def test_changes_beyond_the_limits_are_refused() -> None:
-    """Above the greatest stamp nothing could be staged any more; what is staged is kept and sent whole."""
+    """Nothing could be staged above the maximum timestamp, and the staged changes are stored and sent
+    whole."""
     state = LayoutState(founded())
     last = LayoutChange("weight", A, capacity=5, stamp=(1 << 64) - 1)
     many = [LayoutChange("join", NodeId(f"n{number}"), stamp=1) for number in range(2 * STAGED_MAX + 1)]
@@ -223,7 +223,7 @@ def test_changes_beyond_the_limits_are_refused() -> None:
 
 
 def test_garbage_changes_nothing() -> None:
-    """A peer's mistake is its own."""
+    """A peer's malformed message must not affect this node."""
     state = LayoutState(founded())
     state.stage(join(B))
     before = state.export()
@@ -244,7 +244,7 @@ BASES = [
 
 @st.composite
 def states(draw: st.DrawFn) -> bytes:
-    """Exports as nodes may have them: any layout, any changes staged, with equal stamps too."""
+    """Possible exports of nodes: any layout with any staged changes, including equal timestamps."""
     state = LayoutState(draw(st.sampled_from(BASES)))
     changes = draw(
         st.lists(
@@ -273,22 +273,22 @@ def merged(*exports: bytes) -> bytes:
 
 @settings(max_examples=200)
 @given(states(), states(), states())
-def test_merge_is_a_join(one: bytes, two: bytes, three: bytes) -> None:
-    """Commutative, associative, idempotent: gossip in any order, as often as it likes, ends the same."""
-    assert merged(one, two) == merged(two, one)
-    assert merged(merged(one, two), three) == merged(one, merged(two, three))
-    assert merged(one, two, one, two) == merged(one, two)
+def test_merge_is_a_join(first: bytes, second: bytes, third: bytes) -> None:
+    """Merge is commutative, associative and idempotent, so gossip converges in any order and with repeats."""
+    assert merged(first, second) == merged(second, first)
+    assert merged(merged(first, second), third) == merged(first, merged(second, third))
+    assert merged(first, second, first, second) == merged(first, second)
 
 
 @settings(max_examples=100)
 @given(states(), states())
-def test_merge_says_whether_it_changed_anything(one: bytes, two: bytes) -> None:
-    """Gossip stops when nothing is new, and goes on while something is."""
+def test_merge_says_whether_it_changed_anything(first: bytes, second: bytes) -> None:
+    """Gossip continues while something is new, and then stops."""
     state = LayoutState(Layout.empty(16))
-    state.merge(one)
+    state.merge(first)
     before = state.digest()
-    assert state.merge(two) == (state.digest() != before)
-    assert not state.merge(two)
+    assert state.merge(second) == (state.digest() != before)
+    assert not state.merge(second)
 
 
 def test_order_of_changes_does_not_matter() -> None:
@@ -298,7 +298,7 @@ def test_order_of_changes_does_not_matter() -> None:
     assert changed_nodes(layout, changes) == changed_nodes(layout, changes[::-1])
 
 
-def test_layout_takes_its_steps_and_can_be_taken_back() -> None:
+def test_layout_advances_through_its_steps_and_can_be_reverted() -> None:
     first = layout_of(nodes_of(3))
     second = replace(changed(first, join("n009")), before=first, step=COPYING)
     assert second.reading is first
@@ -318,7 +318,7 @@ def test_layout_takes_its_steps_and_can_be_taken_back() -> None:
 
 
 def test_steps_of_one_layout_keep_what_is_staged() -> None:
-    """Of two nodes one has heard that the layout is a step further, the other that a change is staged."""
+    """One node knows that the layout has advanced a step, and the other that a change is staged."""
     first = layout_of(nodes_of(3))
     second = replace(changed(first, join("n009")), before=first, step=COPYING)
     ahead, behind = LayoutState(second.advanced()), LayoutState(second)
@@ -331,12 +331,12 @@ def test_steps_of_one_layout_keep_what_is_staged() -> None:
 
 
 def test_staged_changes_stay_while_a_bucket_gets_another_n() -> None:
-    """Whoever changes it may not have heard of them."""
+    """The node that changes N may not have heard of them."""
     first = layout_of(nodes_of(3))
-    one, other = LayoutState(first), LayoutState(first)
-    one.stage(join("n009"))
-    other.resize(ResizedBucket(b"bucket", 3, 2))
-    assert one.merge(other.export())
-    assert [change.node for change in one.staged] == ["n009"]
-    assert other.merge(one.export())
-    assert other.digest() == one.digest()
+    stager, resizer = LayoutState(first), LayoutState(first)
+    stager.stage(join("n009"))
+    resizer.resize(ResizedBucket(b"bucket", 3, 2))
+    assert stager.merge(resizer.export())
+    assert [change.node for change in stager.staged] == ["n009"]
+    assert resizer.merge(stager.export())
+    assert resizer.digest() == stager.digest()

@@ -1,4 +1,4 @@
-"""Lists of any placement become valid replicas, or a refusal that names the placement and its fault."""
+"""A placement's node lists become valid replicas, or a refusal that names the placement and its fault."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def is_spread(nodes, rows) -> bool:
 
 
 @given(clusters(), st.integers(1, 5), st.integers())
-def test_any_order_of_all_nodes_gives_the_first_replicas_that_are_spread(nodes, replicas, seed):
+def test_the_replicas_are_the_first_nodes_of_a_list_that_satisfy_the_spread(nodes, replicas, seed):
     width, rng = min(replicas, len(nodes)), random.Random(seed)
     lists = [rng.sample(range(len(nodes)), len(nodes)) for _ in range(4)]
     rows = placing._replicas(lists, Task(nodes, (), 4, width, 0, np.empty((4, 0), np.int64)))
@@ -47,11 +47,13 @@ def test_any_order_of_all_nodes_gives_the_first_replicas_that_are_spread(nodes, 
 
 
 @given(clusters(), clusters(), st.integers(1, 5), st.sampled_from([Placement(), TOKENS, COPYSETS]))
-def test_built_in_placements_serve_any_change_of_any_cluster(nodes, others, replicas, placement):
+def test_built_in_placements_handle_any_change_of_any_cluster(nodes, others, replicas, placement):
     # Rings of a million tokens are slow.
     nodes, others = ([capped(node) for node in some] for some in (nodes, others))
     layout = first_layout(nodes, 16, replicas, placement)
-    joins = [LayoutChange("join", f"x{one.node}", one.capacity, one.host, one.zone) for one in others[:3]]
+    joins = [
+        LayoutChange("join", f"x{node.node}", node.capacity, node.host, node.zone) for node in others[:3]
+    ]
     after = changed(layout, *joins, *(LayoutChange("leave", node.node) for node in nodes[::2]))
     assert after.placement == placement
     assert is_spread(layout.nodes, layout.assignment)
@@ -72,7 +74,7 @@ def test_the_default_is_the_balanced_assignment_in_the_old_formats():
     assert len(LayoutChange("join", "x", processes=2).packed) == 8
 
 
-def test_a_placement_is_changed_by_a_plan_and_travels_with_the_layout():
+def test_a_placement_is_changed_by_a_plan_and_is_stored_in_the_layout():
     state, other = LayoutState(layout_of(nodes_of(5))), LayoutState(Layout.empty(64))
     state.stage(LayoutChange.of_placement(TOKENS))
     state.stage(LayoutChange("join", "x", processes=2))
@@ -87,7 +89,7 @@ def test_a_placement_is_changed_by_a_plan_and_travels_with_the_layout():
     assert (back.encoded[1], back.placement) == (1, Placement())
 
 
-def test_the_present_placement_takes_a_staged_one_back():
+def test_staging_the_current_placement_cancels_a_staged_one():
     state = LayoutState(layout_of(nodes_of(3)))
     with pytest.raises(InvalidRequest, match="the placement strategy is already balanced"):
         state.stage(LayoutChange.of_placement(Placement()))
@@ -111,7 +113,7 @@ def test_a_change_names_a_node_or_a_placement(change):
         *(("tokens", vnodes, f"vnodes must be 1 to 1024, not {vnodes}") for vnodes in (-1, 0, 1025)),
     ],
 )
-def test_a_wrong_choice_is_refused(name, vnodes, text):
+def test_an_unknown_placement_or_invalid_vnodes_are_refused(name, vnodes, text):
     with pytest.raises(InvalidRequest, match=text):
         Placement.chosen(name, vnodes)
 
@@ -147,7 +149,7 @@ def test_a_layout_with_wrong_seeds_or_vnodes_is_refused():
         ("[[0, 1, 2], [0, 1, 3, 4]] * 2", "returned nodes in too few hosts or zones for partition 1"),
     ],
 )
-def test_a_faulty_placement_makes_a_refusal(result, text, tmp_path):
+def test_a_faulty_placement_causes_a_refused_plan(result, text, tmp_path):
     (tmp_path / f"{tmp_path.name}.py").write_text(f"def place(task):\n    return {result}\n")
     with installed(tmp_path, {"sadik.placements": {"mine": f"{tmp_path.name}:place"}}):
         plan = plan_of(

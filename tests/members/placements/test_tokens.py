@@ -13,7 +13,7 @@ from tests.members.layouts import changed, nodes_of
 
 
 @pytest.mark.parametrize("vnodes", [1, 16, 1024])
-def test_a_key_is_where_the_ring_of_the_library_has_it(vnodes):
+def test_preference_lists_match_those_of_the_ring_library(vnodes):
     layout = first_layout(nodes_of(9), 256, 3, Placement("tokens", vnodes))
     ring = Ring.build(layout.names, RandomTokens(vnodes, partitions=256))
     assert tokens.ring_of(layout).tokens.tolist() == ring.tokens.tolist()
@@ -29,10 +29,10 @@ def test_a_join_moves_data_only_to_the_new_node_and_a_leave_undoes_it():
     assert (changed(plan.after.settled(), LayoutChange("leave", "a")).assignment == layout.assignment).all()
 
 
-def test_an_heir_keeps_the_tokens_when_the_old_name_comes_back():
+def test_a_replacement_node_keeps_its_tokens_when_the_old_name_rejoins():
     layout = first_layout(nodes_of(5), 64, 3, Placement("tokens", 8))
-    heir = changed(layout, LayoutChange("replace", "n004", other="x", zone="z0"))
-    second = changed(heir, LayoutChange("replace", "x", other="y", zone="z0"))
+    replaced = changed(layout, LayoutChange("replace", "n004", other="x", zone="z0"))
+    second = changed(replaced, LayoutChange("replace", "x", other="y", zone="z0"))
     assert (second.assignment == layout.assignment).all()
     plan = plan_of(second, (LayoutChange("join", "n004", zone="z0"),))
     assert list(plan.receives) == ["n004"]
@@ -46,9 +46,9 @@ def test_tokens_follow_capacities_within_limits():
     assert large / small == pytest.approx(2, rel=0.001)
 
 
-def test_a_plan_says_when_too_few_tokens_are_uneven():
-    def told(vnodes):
+def test_a_plan_warns_that_too_few_tokens_give_an_uneven_load():
+    def violations_with(vnodes):
         return violations(first_layout(nodes_of(12), 1024, 3, Placement("tokens", vnodes)))
 
-    assert told(1)[0].endswith("the placement tokens with 1 vnode is inherently uneven")
-    assert told(1024) == []
+    assert violations_with(1)[0].endswith("the placement tokens with 1 vnode is inherently uneven")
+    assert violations_with(1024) == []
