@@ -98,11 +98,14 @@ def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) ->
 def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:
     """Write the same keys at each node, and return the records of each."""
     records = []
-    for one in store:
+    for replica_store in store:
         for number in range(keys):
-            put(one, b"k%d" % number, b"%x" % one.actor)
+            put(replica_store, b"k%d" % number, b"%x" % replica_store.actor)
         records.append(
-            [(entry.digest, entry.name, entry.value) for entry in one.engine.scan(b"", b"\xff" * 16, 99)]
+            [
+                (entry.digest, entry.name, entry.value)
+                for entry in replica_store.engine.scan(b"", b"\xff" * 16, 99)
+            ]
         )
     return records
 

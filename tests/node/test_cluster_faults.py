@@ -218,7 +218,7 @@ class Campaign:
     """
 
     def __init__(self, cluster: Cluster, seed: int, death: str) -> None:
-        self.one = cluster
+        self._cluster = cluster
         self.death = death
         self.rng = random.Random(seed)
         self.history = History()
@@ -249,11 +249,13 @@ class Campaign:
             operations.append((SET, key, value))
             notes.append((key, value))
             self._begun.setdefault(key, []).append(value)
-        self._open.append(Pending(self.one.lives[name], self.one.submit(name, operations), operations, notes))
+        self._open.append(
+            Pending(self._cluster.lives[name], self._cluster.submit(name, operations), operations, notes)
+        )
 
     def _begin(self, name: str, key: bytes, *, blind: float = 0.4) -> None:
-        coroutine = self.client(self.one.lives[name], self.one.plain(name), key, blind)
-        self._clients[self.one.loop.create_task(coroutine)] = self.one.lives[name]
+        coroutine = self.client(self._cluster.lives[name], self._cluster.plain(name), key, blind)
+        self._clients[self._cluster.loop.create_task(coroutine)] = self._cluster.lives[name]
 
     async def client(self, life: Life, values: SiblingValues, key: bytes, blind: float) -> None:
         """Read a key and write it with the context. With the probability ``blind``, skip the read."""
@@ -316,7 +318,7 @@ class Campaign:
 
     async def fault(self) -> None:
         """Inject a fault, or end one."""
-        cluster, rng = self.one, self.rng
+        cluster, rng = self._cluster, self.rng
         kind = rng.random()
         if kind < 0.25:
             first, second = (NodeId(name) for name in rng.sample(cluster.names, 2))
@@ -349,7 +351,7 @@ class Campaign:
     # The scenario.
 
     async def run(self, steps: int) -> None:
-        cluster, rng = self.one, self.rng
+        cluster, rng = self._cluster, self.rng
         cluster.delay = lambda: rng.choice((0.0, 0.0002, 0.001, 0.005))
         for _ in range(steps):
             live = sorted(cluster.lives)
@@ -366,7 +368,7 @@ class Campaign:
 
     async def end(self) -> None:
         """Heal all faults, wait for the open requests, and check the history."""
-        cluster = self.one
+        cluster = self._cluster
         cluster.delay = None
         cluster.network.heal()
         if self._down:

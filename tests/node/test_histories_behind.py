@@ -129,7 +129,7 @@ def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_i
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "question", "answer"),
+    ("old", "new", "query", "answer"),
     [
         ("HSET k old 1", "HSET k new 1", "HGET k old", b"$-1\r\n"),
         ("HSET k old 1", "HSET k new 1", "HINCRBY k old 5", b":5\r\n"),
@@ -139,7 +139,7 @@ def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_i
     ],
 )
 def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this(
-    old: str, new: str, question: str, answer: bytes
+    old: str, new: str, query: str, answer: bytes
 ) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -151,7 +151,7 @@ def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_m
             await other.call(*new.encode().split())
             await cluster.pass_s(0.002)
             undeafen()
-            assert await client.call(*question.encode().split()) == answer
+            assert await client.call(*query.encode().split()) == answer
 
     run(scenario())
 

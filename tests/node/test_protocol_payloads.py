@@ -1,4 +1,4 @@
-"""``docs/inside/protocol.md`` says what payloads hold: its tables and examples are those of the code."""
+"""The payload tables and examples in ``docs/inside/protocol.md`` match the code."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from sadik.node.repair.anti_entropy import messages as messages
 TEXT = (Path(__file__).resolve().parents[2] / "docs" / "inside" / "protocol.md").read_text()
 CONTROL = TEXT.split("## Control payloads")[1].split("\n## ")[0]
 DIGESTS = (b"\xaa" * 16, b"\xbb" * 16)
-PRINTS = (0x1111111111111111, 0x2222222222222222)
+FINGERPRINTS = (0x1111111111111111, 0x2222222222222222)
 NAMES = (digest.address_name(b"0", b"a"), digest.address_name(b"0", b"bc"))
 SETS = (b"\0\1\2", b"\3")
 
-ANSWERED = {
+CALL_TYPES = {
     Kind.WRITE: (calls.WriteRequest, calls.WriteReply),
     Kind.SCAN: (keyspace.ScanRequest, keyspace.ScanReply),
     Kind.COUNT: (requests.CountRequest, requests.CountReply),
@@ -52,7 +52,7 @@ ANSWERED = {
     Kind.JOIN: (bootstrap.JoinRequest, bootstrap.JoinAnswer),
     Kind.VOTE: (voting.VoteRequest, voting.VoteAnswer),
 }
-QUESTIONS = {
+EXCHANGE_TYPES = {
     messages.Begin: messages.Begun,
     messages.Roots: messages.Flags,
     messages.Nodes: messages.Children,
@@ -67,17 +67,17 @@ def fields(struct: type[msgspec.Struct]) -> str:
 
 
 def example(title: str) -> bytes:
-    """Bytes of an example of the document."""
+    """The bytes of one of the document's examples."""
     block = TEXT.split("## Packed examples")[1].split("```")[1]
     found = re.search(rf"^{re.escape(title)}$\n((?:[0-9a-f]+\n)+)", block, re.MULTILINE)
     assert found, title
     return bytes.fromhex(found[1].replace("\n", ""))
 
 
-@pytest.mark.parametrize("kind", ANSWERED, ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", CALL_TYPES, ids=lambda kind: kind.name)
 def test_control_payloads_have_the_fields_of_the_document(kind: Kind) -> None:
-    """Fields in order: a node of another language finds each where the table says."""
-    request, reply = ANSWERED[kind]
+    """In the documented order, on which an implementation in another language would rely."""
+    request, reply = CALL_TYPES[kind]
     answer = "as the request" if reply is request else fields(reply)
     assert f"| {kind.name} | {fields(request)} | {answer} |" in CONTROL
 
@@ -91,7 +91,7 @@ def test_payloads_without_a_struct_on_one_side() -> None:
     assert f"| HISTORY | | {fields(history.HistoryReply)} |" in CONTROL
 
 
-def test_questions_on_collections_have_the_fields_of_the_document() -> None:
+def test_collection_requests_have_the_fields_of_the_document() -> None:
     assert f"each question is an array of: {fields(comparison.DeltaRequest)}." in CONTROL
     assert f"Each answer is an array of: {fields(comparison.CollectionDelta)}." in CONTROL
 
@@ -109,10 +109,10 @@ def test_exports_have_the_fields_of_the_document() -> None:
     assert f"| buckets | an array of: {fields(facts.GossipedBucket)} (" in CONTROL
 
 
-@pytest.mark.parametrize("question", QUESTIONS, ids=lambda question: question.__name__)
-def test_questions_of_an_exchange_have_the_fields_of_the_document(question: type[msgspec.Struct]) -> None:
-    number, answer = question.__struct_config__.tag, fields(QUESTIONS[question])
-    assert f"| {number} | {question.__name__} | {fields(question)} | {answer} |" in CONTROL
+@pytest.mark.parametrize("message", EXCHANGE_TYPES, ids=lambda message: message.__name__)
+def test_anti_entropy_messages_have_the_fields_of_the_document(message: type[msgspec.Struct]) -> None:
+    number, answer = message.__struct_config__.tag, fields(EXCHANGE_TYPES[message])
+    assert f"| {number} | {message.__name__} | {fields(message)} | {answer} |" in CONTROL
     assert messages.EQUAL == 0
     assert messages.DIFFERENT == 1
     assert messages.UNBUILT == messages.CHANGED == 2
@@ -120,26 +120,26 @@ def test_questions_of_an_exchange_have_the_fields_of_the_document(question: type
 
 
 @pytest.mark.parametrize("message", get_args(exact.Message), ids=lambda message: message.__name__)
-def test_messages_of_exact_buckets_have_the_fields_of_the_document(message: type[msgspec.Struct]) -> None:
+def test_strong_consistency_messages_have_the_fields_of_the_document(message: type[msgspec.Struct]) -> None:
     assert f"| {message.__struct_config__.tag} | {message.__name__} | {fields(message)} |" in CONTROL
 
 
-def test_marks_of_layouts_are_those_of_the_document() -> None:
-    """A node of another language routes by them, too."""
+def test_layout_marks_match_the_document() -> None:
+    """An implementation in another language would route by them too."""
     rows = re.findall(r"^\| ([^|]+) \| 4 × [^|]+?( \+ \d)? \|$", CONTROL, re.MULTILINE)
     first = layout.Layout.founded(layout.LayoutNode(NodeId("n1")), 16)
     copying = replace(first, version=2, step=layout.COPYING, before=first)
     switching = copying.advanced()
-    shown = (copying, copying.reverted(), switching, switching.advanced())
+    layouts = (copying, copying.reverted(), switching, switching.advanced())
     assert [name for name, _ in rows] == [
         "copying",
         "reverts the layout before it",
         "switching",
         "settled",
     ]
-    for one, (_, more) in zip(shown, rows, strict=True):
-        steps = 4 * 2 + int(more.removeprefix(" + ") or 0)
-        assert one.mark == (steps << 24) + int.from_bytes(one.digest[:3], "big")
+    for version, (_, offset) in zip(layouts, rows, strict=True):
+        steps = 4 * 2 + int(offset.removeprefix(" + ") or 0)
+        assert version.mark == (steps << 24) + int.from_bytes(version.digest[:3], "big")
 
 
 def test_version_sets_are_packed_as_in_the_document() -> None:
@@ -154,7 +154,7 @@ def test_version_sets_are_packed_as_in_the_document() -> None:
     assert statuses == tuple(range(6))
 
 
-def of_both(*operations: tuple[int, bytes, int]) -> columns.Batch:
+def batch_of_both_keys(*operations: tuple[int, bytes, int]) -> columns.Batch:
     """A batch of (kind, payload, ttl_ms) for each of the two keys."""
     batch = columns.Batch()
     for name, (kind, payload, ttl_ms) in zip(NAMES, operations, strict=True):
@@ -165,8 +165,8 @@ def of_both(*operations: tuple[int, bytes, int]) -> columns.Batch:
 
 
 def test_reads_are_packed_as_in_the_document() -> None:
-    batch = of_both((columns.GET, b"", -1), (columns.GET, b"", -1))
-    memoryview(batch.before).cast("Q")[:] = array("Q", PRINTS)
+    batch = batch_of_both_keys((columns.GET, b"", -1), (columns.GET, b"", -1))
+    memoryview(batch.before).cast("Q")[:] = array("Q", FINGERPRINTS)
     assert packets.encode_reads(batch, array("i", (0, 1))) == example("READS")
     compared = replica.Compared(
         bytearray((replica.SAME, replica.DIFFERENT)), bytearray(SETS[1]), bytearray(array("q", (0, 0, 1)))
@@ -177,22 +177,22 @@ def test_reads_are_packed_as_in_the_document() -> None:
 
 
 def test_forwards_are_packed_as_in_the_document() -> None:
-    """GET a, and SET bc to xyz for a minute."""
-    batch = of_both((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
+    """GET a, and SET bc to xyz with a TTL of a minute."""
+    batch = batch_of_both_keys((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
     packet = packets.encode_operations(batch, array("i", (0, 1)), 2500, 7)
     assert packet == example("FORWARD, GET and SET, 2500 ms left, layout 7")
 
 
 def test_answers_are_packed_as_in_the_document() -> None:
-    batch = of_both((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
+    batch = batch_of_both_keys((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
     batch.answer(0, columns.OK, b"old")
     batch.answer(1, columns.FAILED)
     failures = quorum_errors.encode_failures({1: Overloaded("full")}, 0, 2)
     packet = packets.encode_answers(batch, 0, 2, failures)
     assert packet == example("reply, a value, and a refusal")
-    told = quorum_errors.decode_failures(
+    errors = quorum_errors.decode_failures(
         packets.take_answers(batch, array("i", (0, 1)), packet), NodeId("n2")
     )
-    assert isinstance(told[1], Overloaded)
+    assert isinstance(errors[1], Overloaded)
     statuses = (columns.OK, columns.NOTHING, columns.AGAIN, columns.LIMIT, columns.CLOCK, columns.FAILED)
     assert statuses == tuple(range(6))

@@ -1,8 +1,8 @@
-"""Commands whose commit is refused when all their work is done: nothing of it is seen afterwards.
+"""Commands whose commit is refused after they have run leave no visible effect.
 
-A random history makes strings, counters and collections. Then scripts, transactions, pipelines and single
-commands find their quorum gone, the disks full, or their time over. Every way to read the keys gives the same
-as before, through every node.
+A random history creates strings, counters and collections. Then scripts, transactions, pipelines and single
+commands miss their quorum, find the disks full, or pass their deadline. Every kind of read must return the
+same as before, through every node.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ THIRD = b"c"
 ALL_KEYS = (*KEYS, THIRD)
 Refuse = Callable[[Cluster], Callable[[], None]]
 WAYS = ("script", "random script", "transaction", "pipeline", "alone")
-WHOLE = {"set": [b"SMEMBERS"], "hash": [b"HGETALL"], "sorted": [b"ZRANGE", b"0", b"-1"], "plain": [b"GET"]}
+READ_ALL = {"set": [b"SMEMBERS"], "hash": [b"HGETALL"], "sorted": [b"ZRANGE", b"0", b"-1"], "plain": [b"GET"]}
 READ = b"""
 local found = {}
 for _, key in ipairs(KEYS) do
@@ -40,13 +40,13 @@ return found
 """
 
 
-def without_quorum(one: Cluster) -> Callable[[], None]:
-    """Reads need two of three replicas, and commits all: one is away."""
+def without_quorum(cluster: Cluster) -> Callable[[], None]:
+    """Reads need two of three replicas and commits need all, but one is down."""
     return lambda: None
 
 
-def full(cluster: Cluster) -> Callable[[], None]:
-    """No disk takes another byte."""
+def full_disks(cluster: Cluster) -> Callable[[], None]:
+    """Fill all disks."""
     for life in cluster.lives.values():
         life.disk.capacity_bytes = 0
 
@@ -76,36 +76,36 @@ def _late(commit: Any, transaction: Any, options: Any, deadline_ns: int, *rest: 
     return commit(transaction, options, 0, *rest)
 
 
-async def seen(cluster: Cluster) -> dict[str, list[bytes]]:
+async def read_everything(cluster: Cluster) -> dict[str, list[bytes]]:
     """All that clients can read, through each node."""
-    questions = [[b"DBSIZE"], [b"EVAL", READ, b"3", *ALL_KEYS], [b"EXISTS", *ALL_KEYS]]
+    reads = [[b"DBSIZE"], [b"EVAL", READ, b"3", *ALL_KEYS], [b"EXISTS", *ALL_KEYS]]
     for key in ALL_KEYS:
         for name in (b"TYPE", b"GET", b"PEXPIRETIME", b"SCARD", b"HLEN", b"ZCARD", b"STRLEN"):
-            questions.append([name, key])
+            reads.append([name, key])
         for name in (b"SMEMBERS", b"HGETALL"):
-            questions.append([name, key])
-        questions.append([b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])
+            reads.append([name, key])
+        reads.append([b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])
         for name in (b"SMISMEMBER", b"HMGET", b"ZMSCORE"):
-            questions.append([name, key, *ELEMENTS])
+            reads.append([name, key, *ELEMENTS])
     found = {}
     for name in cluster.lives:
         client = cluster.connect(name)
-        found[name] = [await client.call(*words) for words in questions]
+        found[name] = [await client.call(*words) for words in reads]
         for words in ([b"KEYS", b"*"], [b"SCAN", b"0", b"COUNT", b"100"]):
             found[name].append(b" ".join(sorted((await client.call(*words)).split(b"\r\n"))))
     return found
 
 
-async def tried(
+async def attempt_writes(
     rng: random.Random, client: NodeClient, ways: Sequence[str], kind: str
 ) -> tuple[str, list[bytes]]:
-    """Let a few commands change the keys in one of some ways, and look at them; returns the replies."""
+    """Send a few writes and reads in one of the given ways. Return that way and the replies."""
     words = [random_write(rng, kind) for _ in range(rng.randint(1, 4))]
-    name, *rest = WHOLE[kind]
+    name, *rest = READ_ALL[kind]
     words += [[name, key, *rest] for key in KEYS if rng.random() < 0.5]
     way = rng.choice(ways)
     if way == "script":
-        lines = [f"redis.pcall({', '.join(repr(word.decode()) for word in one)})" for one in words]
+        lines = [f"redis.pcall({', '.join(repr(word.decode()) for word in call)})" for call in words]
         return way, [await client.call(b"EVAL", "\n".join(lines).encode(), b"3", *ALL_KEYS)]
     if way == "random script":
         script = RandomScripts(rng.randrange(1 << 30)).of_commands().encode("latin-1")
@@ -119,30 +119,30 @@ async def tried(
     return way, (await client.wait(before + len(words)))[before:]
 
 
-async def story(refuse: Refuse, seed: int) -> None:
+async def scenario(refuse: Refuse, seed: int) -> None:
     rng = random.Random(seed)
     async with Cluster(3, engine="log", seed=seed) as cluster:
         if refuse is without_quorum:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(pw=3))
             await cluster.pass_s(0.2)
-        client, kind = cluster.connect("n1"), rng.choice(list(WHOLE))
+        client, kind = cluster.connect("n1"), rng.choice(list(READ_ALL))
         for _ in range(rng.randint(0, 12)):
             await client.call(*random_write(rng, kind))
         await cluster.pass_s(0.3)
         if refuse is without_quorum:
             cluster.crash("n3")
             await cluster.wait_until(lambda: not cluster.sees("n1", "n3") and not cluster.sees("n2", "n3"))
-        before = await seen(cluster)
+        before = await read_everything(cluster)
         for _ in range(2):
             end = refuse(cluster)
-            # Plain commands have no commit that could be late: a batch takes them.
+            # Fast path commands run in a batch, so they have no commit that could be late.
             ways = WAYS if refuse is not too_late else WAYS[:3]
             clients = [cluster.connect(rng.choice(list(cluster.lives))) for _ in range(6)]
-            done = [await tried(rng, client, ways, kind) for client in clients]
+            attempts = [await attempt_writes(rng, client, ways, kind) for client in clients]
             end()
-            after = await seen(cluster)
+            after = await read_everything(cluster)
             assert after == before, (
-                done,
+                attempts,
                 [
                     pair
                     for name in before
@@ -153,9 +153,9 @@ async def story(refuse: Refuse, seed: int) -> None:
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("refuse", [without_quorum, full, too_late])
+@pytest.mark.parametrize("refuse", [without_quorum, full_disks, too_late])
 @pytest.mark.parametrize(
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
 def test_what_was_refused_at_the_last_moment_is_not_seen(refuse: Refuse, seed: int) -> None:
-    run(story(refuse, seed))
+    run(scenario(refuse, seed))

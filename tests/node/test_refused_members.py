@@ -1,8 +1,8 @@
-"""Members that only refused commands have named are never seen and never counted.
+"""Collection members that only refused commands have written are never visible or counted.
 
-The bucket's quorums are drawn. Nodes are cut off now and then, and disks are full. So some commands are
-acknowledged, some are refused, and of some nobody knows whether they were done. A whole collection has all
-members of the first kind, none of the second, and some of the third.
+The bucket's quorums are random. Nodes are isolated now and then, and disks fill up. So some commands are
+acknowledged, some are refused, and some have an unknown outcome. A collection must contain all members of the
+first kind, none of the second, and any of the third.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ def filled(words: list[bytes], key: bytes, member: bytes) -> list[bytes]:
     return [{b"K": key, b"M": member}.get(word, word) for word in words]
 
 
-async def story(seed: int) -> None:
+async def scenario(seed: int) -> None:
     rng = random.Random(seed)
-    done: dict[bytes, set[bytes]] = {kind: set() for kind in KINDS}
+    acknowledged: dict[bytes, set[bytes]] = {kind: set() for kind in KINDS}
     unknown: dict[bytes, set[bytes]] = {kind: set() for kind in KINDS}
     async with Cluster(3, engine="log", seed=seed, limits={"request_timeout_ms": 400}) as cluster:
         clients = [cluster.connect(name) for name in cluster.names]
@@ -46,14 +46,17 @@ async def story(seed: int) -> None:
             properties = msgspec.structs.replace(buckets.get(BUCKET).properties, r=r, w=w)
             buckets.set_properties(BUCKET, properties)
 
-        async def look(client: NodeClient, kind: bytes, *, final: bool) -> None:
-            _, count, whole = KINDS[kind]
-            counted, shown = await client.call(count, kind), await client.call(*filled(whole, kind, b""))
+        async def check(client: NodeClient, kind: bytes, *, final: bool) -> None:
+            _, count, read_all = KINDS[kind]
+            counted, shown = await client.call(count, kind), await client.call(*filled(read_all, kind, b""))
             if final or not (counted + shown).count(b"-"):
                 members = {line for line in shown.split(b"\r\n") if line.startswith(b"m")}
-                assert members <= done[kind] | unknown[kind], (kind, members - done[kind] - unknown[kind])
+                assert members <= acknowledged[kind] | unknown[kind], (
+                    kind,
+                    members - acknowledged[kind] - unknown[kind],
+                )
                 assert int(counted[1:]) == len(members)
-                assert not final or done[kind] <= members, (kind, done[kind] - members)
+                assert not final or acknowledged[kind] <= members, (kind, acknowledged[kind] - members)
 
         for number in range(60):
             if rng.random() < 0.1:
@@ -64,41 +67,43 @@ async def story(seed: int) -> None:
                     life.disk.capacity_bytes = 0 if rng.random() < 0.2 else UNLIMITED
                 await cluster.pass_s(rng.choice((0, 0.02, 0.6)))
             client, kind = rng.choice(clients), rng.choice(list(KINDS))
-            many = [b"m%d-%d" % (number, place) for place in range(rng.choice((1, 1, 4)))]
-            asked = [filled(KINDS[kind][0], kind, member) for member in many]
-            if done[kind] and rng.random() < 0.3:
+            new_members = [b"m%d-%d" % (number, index) for index in range(rng.choice((1, 1, 4)))]
+            requests = [filled(KINDS[kind][0], kind, member) for member in new_members]
+            if acknowledged[kind] and rng.random() < 0.3:
                 words = rng.choice(SURELY_REFUSED[kind])
-                # A command of another type is surely refused only if its read meets the last write.
+                # A command for another type is certain to be refused only if its read sees the last write.
                 if r + w > 3 or words.split()[0][:1] == KINDS[kind][0][0][:1]:
-                    asked = [filled(words.split(), kind, member) for member in many]
+                    requests = [filled(words.split(), kind, member) for member in new_members]
             if rng.random() < 0.3:
-                # Commands of scripts read and write records, not batches.
+                # Commands in scripts take the slow path, on records instead of batches.
                 script = [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", kind]
-                asked = [[*script, *words] for words in asked]
+                requests = [[*script, *words] for words in requests]
             before = len(client.replies())
-            client.send(b"".join(command(*words) for words in asked))
-            for member, reply in zip(many, (await client.wait(before + len(many)))[before:], strict=True):
+            client.send(b"".join(command(*words) for words in requests))
+            for member, reply in zip(
+                new_members, (await client.wait(before + len(new_members)))[before:], strict=True
+            ):
                 if not reply.startswith(b"-"):
-                    done[kind].add(member)
+                    acknowledged[kind].add(member)
                 elif b"may have been" in reply or b"maybe" in reply:
                     unknown[kind].add(member)
             if rng.random() < 0.3:
-                await look(client, kind, final=False)
+                await check(client, kind, final=False)
         for life in cluster.lives.values():
             life.disk.capacity_bytes = UNLIMITED
         await cluster.settle()
         for kind in KINDS:
             for client in clients:
-                await look(client, kind, final=True)
+                await check(client, kind, final=True)
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_refused_members_are_not_in_the_whole(seed: int) -> None:
-    run(story(seed))
+    run(scenario(seed))
 
 
 @pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(8, 20))
-def test_the_same_with_more_seeds(seed: int) -> None:
-    run(story(seed))
+def test_members_of_refused_commands_are_absent_with_more_seeds(seed: int) -> None:
+    run(scenario(seed))

@@ -1,4 +1,4 @@
-"""The messages of a turn are served as one batch, and each gets the reply that is its own."""
+"""The messages of a turn are served as one batch, and each gets its own reply."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def served(node, kind, payloads):
         replies[request] = parts[0]
 
     node.peers.send = note
-    node.peers.inbox.put("n2", 0, [Frame(kind, number, one) for number, one in enumerate(payloads)])
+    node.peers.inbox.put("n2", 0, [Frame(kind, number, payload) for number, payload in enumerate(payloads)])
     node.peers._delivery.deliver()
     node.peers.send = send
     return replies
@@ -30,7 +30,7 @@ def item(key, version_set):
     return digest.digest(name), name, version_set
 
 
-def test_a_bad_set_or_packet_fails_its_own_message_alone() -> None:
+def test_invalid_version_set_or_packet_fails_only_its_own_message() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok

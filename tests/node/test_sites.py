@@ -1,4 +1,4 @@
-"""Copies and quorums by site: a site is a zone of nodes."""
+"""Replication factors and quorums per site. A site is a zone of nodes."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.store import record_of
 
 ZONES = ("ams", "ams", "ams", "fra", "fra", "nyc")
-AMS, FAR = ("n1", "n2", "n3"), ("n4", "n5", "n6")
+AMS, REMOTE = ("n1", "n2", "n3"), ("n4", "n5", "n6")
 KEYS = [b"key-%d" % number for number in range(60)]
 
 
-def placed(cluster: Cluster, key: bytes) -> list[str]:
+def sites_holding(cluster: Cluster, key: bytes) -> list[str]:
     """The site of each node that holds a key."""
     return sorted(ZONES[cluster.names.index(name)] for name in cluster.names if cluster.holds(name, key))
 
 
 async def cut_off(cluster: Cluster) -> None:
     for name in AMS:
-        await cluster.isolate(name, *FAR)
+        await cluster.isolate(name, *REMOTE)
 
 
-def test_a_bucket_says_how_many_copies_each_site_has() -> None:
-    """The data that there is moves, as for any change of N; and back."""
+def test_bucket_sets_the_number_of_replicas_per_site() -> None:
+    """Existing data is rebalanced, as for any change of N, also on the change back to a single number."""
 
     async def scenario() -> None:
         async with Cluster(6, zones=ZONES) as cluster:
@@ -41,24 +41,24 @@ def test_a_bucket_says_how_many_copies_each_site_has() -> None:
             ):
                 await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n=n))
                 await cluster.wait_until(
-                    lambda sites=sites: all(placed(cluster, key) == sites for key in KEYS), 60
+                    lambda sites=sites: all(sites_holding(cluster, key) == sites for key in KEYS), 60
                 )
                 for key in KEYS:
                     assert (await cluster.get("n6", key)).value == b"v"
                 await cluster.wait_until(cluster.is_settled, 60)
                 for key in KEYS[:10]:
-                    told = (await coordinator.keyspace.explain(BUCKET, key)).replicas
-                    primaries = {replica.node for replica in told if replica.role == "primary"}
+                    replicas = (await coordinator.keyspace.explain(BUCKET, key)).replicas
+                    primaries = {replica.node for replica in replicas if replica.role == "primary"}
                     assert primaries == {name for name in cluster.names if cluster.holds(name, key)}
-                    assert {replica.role for replica in told} <= {"primary", "fallback"}
+                    assert {replica.role for replica in replicas} <= {"primary", "fallback"}
             with pytest.raises(InvalidRequest, match="unknown zone 'rom'; known zones: ams, fra, nyc"):
                 await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n="rom=1"))
 
     run(scenario())
 
 
-def test_a_site_that_is_cut_off_goes_on_with_its_own_quorums() -> None:
-    """Both sides take writes; once they are together again all replicas have both."""
+def test_isolated_site_keeps_serving_with_local_quorums() -> None:
+    """Both sides accept writes. After the network heals, all replicas have both sides' writes."""
 
     async def scenario() -> None:
         async with Cluster(6, zones=ZONES) as cluster:
@@ -91,7 +91,7 @@ def test_a_site_that_is_cut_off_goes_on_with_its_own_quorums() -> None:
 
 
 def test_a_connection_chooses_its_quorums() -> None:
-    """Also where another node coordinates the command."""
+    """They also apply if another node coordinates the command."""
 
     async def scenario() -> None:
         async with Cluster(6, zones=ZONES) as cluster:
@@ -114,8 +114,8 @@ def test_a_connection_chooses_its_quorums() -> None:
     run(scenario())
 
 
-def test_reads_leave_far_replicas_alone_until_near_ones_are_silent() -> None:
-    """A quorum of near replicas is one."""
+def test_reads_use_remote_replicas_only_if_local_ones_are_silent() -> None:
+    """The local replicas suffice for a quorum."""
 
     async def scenario() -> None:
         async with Cluster(6, zones=ZONES) as cluster:
@@ -123,17 +123,19 @@ def test_reads_leave_far_replicas_alone_until_near_ones_are_silent() -> None:
             for key in KEYS:
                 assert (await cluster.set("n1", key, b"v")).ok
             await cluster.wait_until(
-                lambda: all(placed(cluster, key) == ["ams"] * 3 + ["fra"] * 2 for key in KEYS), 60
+                lambda: all(sites_holding(cluster, key) == ["ams"] * 3 + ["fra"] * 2 for key in KEYS), 60
             )
-            read = {name: cluster.node(name).instruments.reads_served.value for name in FAR}
+            read = {name: cluster.node(name).instruments.reads_served.value for name in REMOTE}
             for key in KEYS:
                 assert (await cluster.get("n1", key)).value == b"v"
-            assert {name: cluster.node(name).instruments.reads_served.value for name in FAR} == read
+            assert {name: cluster.node(name).instruments.reads_served.value for name in REMOTE} == read
             for name in ("n2", "n3"):
                 cluster.cut(name, "n1")
             for key in KEYS:
                 assert (await cluster.get("n1", key)).value == b"v"
-            assert sum(cluster.node(name).instruments.reads_served.value for name in FAR) > sum(read.values())
+            assert sum(cluster.node(name).instruments.reads_served.value for name in REMOTE) > sum(
+                read.values()
+            )
 
     run(scenario())
 

@@ -1,4 +1,4 @@
-"""Buckets with tags: keys with the same one lie together, on every way to them."""
+"""Buckets with hash tags: keys with the same tag are in one partition, on every access path."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def group(cluster: Cluster, key: bytes) -> int:
 
 
 def test_keys_with_one_tag_are_in_one_partition() -> None:
-    """As those of Redis Cluster are: the first braces count, and empty or open ones do not."""
+    """As in Redis Cluster, the first pair of braces counts, and empty or unclosed ones do not."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -36,7 +36,7 @@ def test_keys_with_one_tag_are_in_one_partition() -> None:
 
 
 def test_every_node_finds_what_another_one_wrote() -> None:
-    """By plain commands, updates, lists, and after a node that was away has been repaired."""
+    """Through blind writes, updates and listings, also at a node that was isolated and then repaired."""
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
@@ -60,7 +60,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
     run(scenario())
 
 
-def test_elements_lie_with_their_key() -> None:
+def test_elements_are_placed_with_their_key() -> None:
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             await cluster.node("n1").bucket_changes.set_properties(b"0", TAGS)
@@ -115,7 +115,7 @@ def test_tags_for_existing_keys_need_all_nodes() -> None:
     run(scenario())
 
 
-def test_node_that_starts_again_knows_tags() -> None:
+def test_restarted_node_remembers_the_tags_property() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             await cluster.node("n1").bucket_changes.set_properties(b"0", TAGS)

@@ -1,4 +1,4 @@
-"""Rests of background work: who is busy decides how long they are."""
+"""Throttling of background work: the clients' load decides how long it rests."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ MS = 1_000_000
 T = TypeVar("T")
 
 
-class Hours(selectors.SelectSelector):
-    """The event loop's time as a number: it goes on by waiting, and by what a test calls work."""
+class VirtualTime(selectors.SelectSelector):
+    """The event loop's virtual time. It advances by waits, and by the work that a test simulates."""
 
     now_s = 1000.0
 
@@ -31,11 +31,11 @@ class World:
     """A node's event loop and clock.
 
     Attributes:
-        worked_ms: What ``work`` has done.
+        worked_ms: The time that ``work`` has used.
     """
 
-    def __init__(self, hours: Hours) -> None:
-        self.hours = hours
+    def __init__(self, virtual_time: VirtualTime) -> None:
+        self.virtual_time = virtual_time
         self.controller = ThrottleController(self, lambda: self.requests)
         self.worked_ms = 0.0
         self.requests = 0
@@ -44,66 +44,66 @@ class World:
         return self.monotonic_ns() // MS
 
     def monotonic_ns(self) -> int:
-        return round(self.hours.now_s * 1e9)
+        return round(self.virtual_time.now_s * 1e9)
 
     async def pass_s(self, seconds: float) -> None:
-        """Let others go on."""
+        """Let other tasks run."""
         await woken(asyncio.Event(), seconds)
 
     def spend(self, ms: float) -> None:
         """Keep the loop busy."""
-        self.hours.now_s += ms / 1000
+        self.virtual_time.now_s += ms / 1000
 
     async def work(self, throttle: Throttle, step_ms: float, step_bytes: int = 0) -> None:
-        """A background task without an end."""
+        """An endless background task."""
         while True:
             self.spend(step_ms)
             self.worked_ms += step_ms
             await throttle.rest(round(step_ms * MS), step_bytes)
 
     async def serve(self, every_ms: float, for_ms: float) -> None:
-        """Clients: requests at even intervals, served as soon as the loop comes to it."""
-        due_s = self.hours.now_s
+        """Simulate clients: requests at regular intervals, served as soon as the loop is free."""
+        due_s = self.virtual_time.now_s
         while True:
             due_s += every_ms / 1000
-            await asyncio.sleep(max(0.0, due_s - self.hours.now_s))
+            await asyncio.sleep(max(0.0, due_s - self.virtual_time.now_s))
             self.spend(for_ms)
             self.requests += 1
 
     async def share(self, *tasks: Coroutine[None, None, None], seconds: float = 2.0) -> float:
-        """What background work gets of the time while some tasks run, once the share has settled."""
+        """The share of time that background work gets while some tasks run, once that share has settled."""
         running = [asyncio.ensure_future(task) for task in tasks]
         await self.pass_s(1)
-        began_s, self.worked_ms = self.hours.now_s, 0.0
+        began_s, self.worked_ms = self.virtual_time.now_s, 0.0
         await self.pass_s(seconds)
-        share = self.worked_ms / 1000 / (self.hours.now_s - began_s)
+        share = self.worked_ms / 1000 / (self.virtual_time.now_s - began_s)
         for task in running:
             task.cancel()
         return share
 
 
-def run(story: Callable[[World], Coroutine[None, None, T]]) -> T:
-    """Run a story in a world of its own."""
-    hours = Hours()
-    loop = asyncio.SelectorEventLoop(hours)
-    loop.time = lambda: hours.now_s  # type: ignore[method-assign]
+def run(scenario: Callable[[World], Coroutine[None, None, T]]) -> T:
+    """Run a scenario on its own virtual-time loop."""
+    virtual_time = VirtualTime()
+    loop = asyncio.SelectorEventLoop(virtual_time)
+    loop.time = lambda: virtual_time.now_s  # type: ignore[method-assign]
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        return runner.run(story(World(hours)))
+        return runner.run(scenario(World(virtual_time)))
 
 
-def test_an_idle_node_belongs_to_background_work() -> None:
+def test_background_work_gets_almost_all_the_time_of_an_idle_node() -> None:
     assert run(lambda world: world.share(world.work(Throttle(world.controller), 1))) > 0.95
 
 
-def test_several_tasks_do_not_take_each_other_for_clients() -> None:
+def test_background_tasks_do_not_mistake_each_other_for_clients() -> None:
     def scenario(world: World) -> Coroutine[None, None, float]:
         return world.share(*(world.work(Throttle(world.controller), 1) for _ in range(3)))
 
     assert run(scenario) > 0.95
 
 
-def test_busy_clients_leave_less_and_never_nothing() -> None:
-    """Their requests take the given part of the time; what is left over keeps them from queueing."""
+def test_busy_clients_reduce_the_share_but_never_to_zero() -> None:
+    """Their requests take the given part of the time. The remaining idle time keeps them from queueing."""
     shares = [
         run(lambda world, ms=ms: world.share(world.work(Throttle(world.controller), 1), world.serve(2, ms)))
         for ms in (0.2, 1, 1.6, 3)
@@ -115,7 +115,7 @@ def test_busy_clients_leave_less_and_never_nothing() -> None:
 
 
 def test_the_share_follows_the_clients_and_settles() -> None:
-    """They come: it falls within a tenth of a second. They stay: it does not swing. They go: it is back."""
+    """The share falls within 0.1 s when clients arrive, does not oscillate, and recovers when they leave."""
 
     async def main(world: World) -> None:
         task = asyncio.ensure_future(world.work(Throttle(world.controller), 1))
@@ -125,11 +125,11 @@ def test_the_share_follows_the_clients_and_settles() -> None:
         await world.pass_s(0.1)
         assert world.controller.share < 0.5
         await world.pass_s(1)
-        seen = []
+        shares = []
         for _ in range(200):
             await world.pass_s(0.01)
-            seen.append(world.controller.share)
-        assert max(seen) < 2 * min(seen)
+            shares.append(world.controller.share)
+        assert max(shares) < 2 * min(shares)
         clients.cancel()
         await world.pass_s(0.5)
         assert world.controller.share > 0.9
@@ -138,8 +138,8 @@ def test_the_share_follows_the_clients_and_settles() -> None:
     run(main)
 
 
-def test_bounds_of_a_share() -> None:
-    """Compaction keeps up with busy clients; what nobody waits for leaves an idle node alone."""
+def test_share_stays_within_its_bounds() -> None:
+    """Compaction keeps up with busy clients, and work that is not urgent barely uses an idle node."""
 
     def busy(world: World) -> Coroutine[None, None, float]:
         return world.share(world.work(Throttle(world.controller, share_min=0.2), 1), world.serve(4, 3))
@@ -152,7 +152,7 @@ def test_bounds_of_a_share() -> None:
 
 
 def test_bytes_are_limited_and_the_limit_can_change() -> None:
-    """A limit by mistake too low is taken back at once, not after the rest that it asked for."""
+    """Raising a limit that was too low takes effect at once, and not after the rest that it has caused."""
 
     async def main(world: World) -> None:
         throttle = Throttle(world.controller, bytes_per_second_max=10_000_000)
@@ -170,15 +170,15 @@ def test_bytes_are_limited_and_the_limit_can_change() -> None:
     run(main)
 
 
-def test_time_waited_for_others_is_rest() -> None:
-    """A limit of bytes is reached although each parcel takes its time on the network."""
+def test_time_spent_waiting_for_peers_counts_as_rest() -> None:
+    """The rate limit is reached although each packet spends time on the network."""
 
     async def main(world: World) -> None:
         throttle = Throttle(world.controller, bytes_per_second_max=10_000_000)
         for _ in range(100):
             await world.pass_s(0.08)
             await throttle.rest(MS, 1_000_000)
-        assert world.hours.now_s == pytest.approx(1000 + 10, abs=0.2)
+        assert world.virtual_time.now_s == pytest.approx(1000 + 10, abs=0.2)
 
     run(main)
 

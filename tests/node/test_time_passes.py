@@ -1,10 +1,9 @@
-"""Time that passes without a write, up to the millisecond at which a key expires, and through the horizon
-after which deletes are forgotten.
+"""Time passes without writes, up to the millisecond at which a key expires, and beyond the purge horizon.
 
-Three keys have the same past. One expires, one never does, and one is never written. Until its time the
-first answers like the second, from then on like the third, whoever asks in whichever way. All other answers
-stay the same, however long nobody writes. Then all three are written again, through each node: the first
-and the third are alike from then on, and the second still has what it had.
+Of three keys, two have the same history: one expires and one never does. The third is never written. Until
+its expiry the first must reply like the second, and then like the third, at any node and through any
+interface. No other reply changes, however long there is no write. Then all three are written again through
+each node: the first and the third stay alike, and the second keeps its earlier data.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from sadik.sim.runtime.outside import SeededEntropy
 from tests.api.resp_node import FakeTransport, bulk, command
 from tests.node.cluster import Cluster, run
 
-MORTAL, FOREVER, NOTHING = b"key-m", b"key-f", b"key-n"
-HOURS = 3_600_000
-LIMITS = {"horizon_ms": 6 * HOURS, "clock_offset_max_ms": HOURS}
-"""All clocks jump together, and nodes that measure each other just then take them for apart."""
+EXPIRING, PERSISTENT, ABSENT = b"key-m", b"key-f", b"key-n"
+HOUR_MS = 3_600_000
+LIMITS = {"horizon_ms": 6 * HOUR_MS, "clock_offset_max_ms": HOUR_MS}
+"""All clocks jump together, and nodes that compare their clocks just then see a large offset."""
 Words = Sequence[bytes]
 
-PASTS = {
+HISTORIES = {
     "string": ["SET K 5", "APPEND K 5", "SETRANGE K 0 7", "GETSET K 12", "DEL K"],
     "counter": ["INCR K", "INCRBY K 5", "DECRBY K 2", "DEL K"],
     "set": ["SADD K a", "SADD K a b c", "SREM K a", "SREM K b", "DEL K"],
@@ -49,8 +48,8 @@ LAST = {
     "sorted set": "ZADD K 4 d",
     "hyperloglog": "PFADD K d",
 }
-ANY = ["TYPE K", "EXISTS K", "EXISTS K K", "TOUCH K", "OBJECT ENCODING K"]
-QUESTIONS = {
+GENERIC_READS = ["TYPE K", "EXISTS K", "EXISTS K K", "TOUCH K", "OBJECT ENCODING K"]
+READS = {
     "string": ["GET K", "MGET K K", "STRLEN K", "GETRANGE K 0 -1", "BITCOUNT K"],
     "counter": ["GET K", "MGET K K", "STRLEN K", "GETRANGE K 0 -1"],
     "set": [
@@ -83,11 +82,11 @@ class _Received:
         return io.BytesIO(self._data)
 
 
-class Asking:
-    """One who asks the nodes of a cluster, all clocks of which stand still at ``now_ms``."""
+class FrozenTimeClient:
+    """A client of all nodes of a cluster, which freezes their clocks at ``now_ms``."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
-        self._one = cluster
+        self._cluster = cluster
         self._rng = rng
         self._clients = {name: cluster.connect(name) for name in cluster.names}
         self._http: dict[str, HttpServer] = {}
@@ -106,7 +105,7 @@ class Asking:
         self.now_ms = cluster.lives["n1"].clock.wall_ms()
 
     def hold(self) -> None:
-        for life in self._one.lives.values():
+        for life in self._cluster.lives.values():
             life.clock.offset_ms += self.now_ms - life.clock.wall_ms()
 
     async def call(self, name: str, *asked: bytes) -> bytes:
@@ -117,34 +116,34 @@ class Asking:
         """The status and the document of a path, without times and contexts."""
         self.hold()
         connection = self._http[name].connect()
-        transport = FakeTransport(self._one.loop, connection, 1)
+        transport = FakeTransport(self._cluster.loop, connection, 1)
         connection.connection_made(transport)
         head = b" HTTP/1.1\r\nHost: n\r\nAccept: application/json\r\nConnection: close\r\n\r\n"
         connection.data_received(b"GET " + path + head)
-        await self._one.wait_until(lambda: transport.closing or transport.finished, "an answer over HTTP")
+        await self._cluster.wait_until(lambda: transport.closing or transport.finished, "an answer over HTTP")
         answer = HTTPResponse(_Received(bytes(transport.received)))  # type: ignore[arg-type]
         answer.begin()
         return answer.status, answer.read()
 
-    async def ask(self, name: str, way: str, kind: str, question: str, key: bytes) -> Any:
-        """An answer in which the key's name, and the order of elements, make no difference."""
-        asked = words(question, key)
+    async def ask(self, name: str, way: str, kind: str, read: str, key: bytes) -> Any:
+        """Return a reply, normalized so that the key's name and the order of elements do not matter."""
+        asked = words(read, key)
         client = self._clients[name]
         if way == "alone":
-            return _plain(await self.call(name, *asked), key)
+            return _normalized(await self.call(name, *asked), key)
         if way == "script":
-            return _plain(
+            return _normalized(
                 await self.call(name, b"EVAL", b"return redis.call(unpack(ARGV))", b"1", key, *asked), key
             )
         if way in ("pipeline", "transaction"):
             self.hold()
             before = len(client.replies())
-            many = [asked, [b"GET", b"other"], asked]
+            pipeline = [asked, [b"GET", b"other"], asked]
             if way == "transaction":
-                many = [[b"MULTI"], *many, [b"EXEC"]]
-            client.send(b"".join(command(*one) for one in many))
-            replies = (await client.wait(before + len(many)))[before:]
-            return [_plain(reply, key) for reply in replies]
+                pipeline = [[b"MULTI"], *pipeline, [b"EXEC"]]
+            client.send(b"".join(command(*arguments) for arguments in pipeline))
+            replies = (await client.wait(before + len(pipeline)))[before:]
+            return [_normalized(reply, key) for reply in replies]
         if way == "http":
             status, body = await self.get(name, b"/v1/%b/0/%b" % (PATHS.get(kind, b"kv"), key))
             document = msgspec.json.decode(body)
@@ -165,28 +164,27 @@ class Asking:
             await server.stop(0)
 
 
-def _plain(reply: bytes, key: bytes) -> list[bytes]:
+def _normalized(reply: bytes, key: bytes) -> list[bytes]:
     return sorted(reply.replace(key, b"K").split(b"\r\n"))
 
 
 def _parts(document: Any) -> list[bytes]:
-    """Names and values in an order of their own."""
+    """The document's names and values, sorted."""
     return sorted(re.findall(rb"[^][{},]+", msgspec.json.encode(document)))
 
 
-def sum_of(past: Sequence[str]) -> int:
+def sum_of(history: Sequence[str]) -> int:
     """What a counter holds after some commands."""
     total = 0
-    for name, _, *amount in map(str.split, past):
+    for name, _, *amount in map(str.split, history):
         number = int(*amount or "1")
         total = 0 if name == "DEL" else total - number if name == "DECRBY" else total + number
     return total
 
 
 async def collect(cluster: Cluster, hours: int, but: str) -> None:
-    """Let all nodes collect but one, which has no time for that. Nothing is forgotten before data has moved
-    to its nodes, and these were compared.
-    """
+    """Run garbage collection on all nodes but one. Nothing is purged until rebalancing has ended and
+    anti-entropy has compared the replicas."""
     await cluster.wait_until(lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()))
     await cluster.repair()
     for quarter in range(1, 4 * hours + 1):
@@ -196,63 +194,67 @@ async def collect(cluster: Cluster, hours: int, but: str) -> None:
                 life.node.collect()
 
 
-async def story(seed: int) -> None:
+async def scenario(seed: int) -> None:
     rng = random.Random(seed)
-    kind = list(PASTS)[seed % len(PASTS)]
-    # The least after which totals might become one by mistake, and the time after which they do.
-    hours = (0, 30, 24 * 20)[min(seed // len(PASTS), 2)]
+    kind = list(HISTORIES)[seed % len(HISTORIES)]
+    # The shortest time after which counter totals could be folded by mistake, and the time after which they
+    # are folded.
+    hours = (0, 30, 24 * 20)[min(seed // len(HISTORIES), 2)]
     async with Cluster(rng.choice((3, 5)), seed=seed, limits=LIMITS) as cluster:
-        asking = Asking(cluster, rng)
-        past = [*rng.choices(PASTS[kind], k=rng.randint(0, 5)), LAST[kind]]
-        for step in past:
-            asking.now_ms += rng.choice((0, 1, 50))
-            for key in (MORTAL, FOREVER):
-                reply = await asking.call(rng.choice(cluster.names), *words(step, key))
+        client = FrozenTimeClient(cluster, rng)
+        history = [*rng.choices(HISTORIES[kind], k=rng.randint(0, 5)), LAST[kind]]
+        for step in history:
+            client.now_ms += rng.choice((0, 1, 50))
+            for key in (EXPIRING, PERSISTENT):
+                reply = await client.call(rng.choice(cluster.names), *words(step, key))
                 assert not reply.startswith(b"-"), (step, reply)
-        ends_ms = asking.now_ms + rng.choice((5, 700, 5000, HOURS // 2))
+        ends_ms = client.now_ms + rng.choice((5, 700, 5000, HOUR_MS // 2))
         end = rng.choice(
-            ([b"PEXPIREAT", MORTAL, b"%d" % ends_ms], [b"PEXPIRE", MORTAL, b"%d" % (ends_ms - asking.now_ms)])
+            (
+                [b"PEXPIREAT", EXPIRING, b"%d" % ends_ms],
+                [b"PEXPIRE", EXPIRING, b"%d" % (ends_ms - client.now_ms)],
+            )
         )
-        assert await asking.call(rng.choice(cluster.names), *end) == b":1\r\n"
+        assert await client.call(rng.choice(cluster.names), *end) == b":1\r\n"
         await cluster.pass_s(0.05)
 
         async def compare(dead: bool) -> None:
             for way in WAYS:
-                for question in rng.sample(QUESTIONS[kind] + ANY, 4 if way in WAYS[:4] else 1):
+                for read in rng.sample(READS[kind] + GENERIC_READS, 4 if way in WAYS[:4] else 1):
                     name = rng.choice(cluster.names)
                     found = [
-                        await asking.ask(name, way, kind, question, key) for key in (MORTAL, FOREVER, NOTHING)
+                        await client.ask(name, way, kind, read, key) for key in (EXPIRING, PERSISTENT, ABSENT)
                     ]
-                    what = (
-                        f"{question} by {way} at {name}, {asking.now_ms - ends_ms} ms after the end of {past}"
+                    description = (
+                        f"{read} by {way} at {name}, {client.now_ms - ends_ms} ms after the end of {history}"
                     )
-                    assert found[0] == found[2 if dead else 1], what
-                    assert found[1] == known.setdefault((way, question), found[1]), what
+                    assert found[0] == found[2 if dead else 1], description
+                    assert found[1] == known.setdefault((way, read), found[1]), description
 
         known: dict[tuple[str, str], Any] = {}
         await compare(dead=False)
         for after_ms in (-1, 0, 1, 1500):
-            asking.now_ms = ends_ms + after_ms
+            client.now_ms = ends_ms + after_ms
             await compare(dead=after_ms >= 0)
             left = b":%d\r\n" % (-after_ms if after_ms < 0 else -2)
-            assert await asking.call(rng.choice(cluster.names), b"PTTL", MORTAL) == left
+            assert await client.call(rng.choice(cluster.names), b"PTTL", EXPIRING) == left
         if hours:
             await collect(cluster, hours, but=rng.choice(cluster.names))
             assert max(life.node.store.horizon for life in cluster.lives.values()) > 0
             # The nodes measure each other's clocks again.
             await cluster.pass_s(3)
-            asking.now_ms = cluster.lives["n1"].clock.wall_ms()
+            client.now_ms = cluster.lives["n1"].clock.wall_ms()
             await compare(dead=True)
-        for name, key in product(cluster.names, (MORTAL, NOTHING, FOREVER)):
-            reply = await asking.call(name, *words(LAST[kind], key))
+        for name, key in product(cluster.names, (EXPIRING, ABSENT, PERSISTENT)):
+            reply = await client.call(name, *words(LAST[kind], key))
             assert not reply.startswith(b"-"), reply
         if kind == "counter":
-            assert (await asking.call(name, b"GET", FOREVER)).split()[1] == b"%d" % (
-                sum_of(past) + 3 * len(cluster.names)
+            assert (await client.call(name, b"GET", PERSISTENT)).split()[1] == b"%d" % (
+                sum_of(history) + 3 * len(cluster.names)
             )
             known.clear()
         await compare(dead=True)
-        await asking.stop()
+        await client.stop()
 
 
 @pytest.mark.sampled
@@ -260,4 +262,4 @@ async def story(seed: int) -> None:
     "seed", [*range(12), 13, 15, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(16, 24))]
 )
 def test_answers_change_at_the_end_of_a_key_and_at_no_other_time(seed: int) -> None:
-    run(story(seed))
+    run(scenario(seed))

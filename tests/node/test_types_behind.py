@@ -1,4 +1,4 @@
-"""Counters and collections at a node that has not heard of everything that others know."""
+"""Counters and collections at a node that has missed some writes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def number(value: int) -> bytes:
 
 
 def test_a_counter_that_only_others_know_is_deleted() -> None:
-    """DEL answered 1, and the counter lived on."""
+    """Regression: DEL returned 1, but the counter survived."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -47,7 +47,7 @@ def test_increments_of_a_pipeline_count_from_the_value_that_others_know() -> Non
     run(scenario())
 
 
-def test_no_text_comes_as_a_sum() -> None:
+def test_incr_fails_on_a_string_that_only_others_know() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
@@ -59,7 +59,7 @@ def test_no_text_comes_as_a_sum() -> None:
     run(scenario())
 
 
-def test_pipelines_at_all_nodes_lose_no_increment_and_each_sees_it_rise() -> None:
+def test_pipelines_at_all_nodes_lose_no_increment_and_each_sees_rising_values() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             clients = [cluster.connect(name) for name in cluster.names * 2]
@@ -74,8 +74,8 @@ def test_pipelines_at_all_nodes_lose_no_increment_and_each_sees_it_rise() -> Non
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_pipeline_that_knows_less_is_answered_as_by_who_knows_all(seed: int) -> None:
-    """Whatever it does to a counter, which others have as totals, a plain value or both."""
+def test_pipeline_at_a_stale_node_gets_the_replies_of_an_up_to_date_one(seed: int) -> None:
+    """For random commands on counters that the other nodes hold as totals, as a string, or as both."""
     rng, lines = random.Random(seed), []
     for _ in range(40):
         key, amount = rng.choice([b"a", b"b", b"c"]), b"%d" % rng.randint(-9, 9)
@@ -90,12 +90,12 @@ def test_a_pipeline_that_knows_less_is_answered_as_by_who_knows_all(seed: int) -
             ]
         )
 
-    async def answers(*knowing: str) -> list[bytes]:
+    async def answers(*up_to_date: str) -> list[bytes]:
         async with Cluster(3) as cluster:
             plain = versions.event(b"", (), 7, recent_stamp(cluster), payload=b"41")
             added = typed.increment(b"", 0, 8, recent_stamp(cluster), 5 * 10**17)
             for key, stored in {b"a": plain, b"b": added, b"c": versions.merge(plain, added)}.items():
-                for name in knowing:
+                for name in up_to_date:
                     cluster.put(name, key, stored)
             client = cluster.connect("n1")
             client.send(b"".join(command(*words) for words in lines))
@@ -107,8 +107,8 @@ def test_a_pipeline_that_knows_less_is_answered_as_by_who_knows_all(seed: int) -
 WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
 
 
-def test_no_collection_is_made_of_what_others_know_as_something_else() -> None:
-    """HSET hid an acknowledged string for good where its node had not heard of it."""
+def test_no_collection_is_created_over_another_type_that_only_others_know() -> None:
+    """Regression: HSET permanently hid an acknowledged string that its node had missed."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -118,17 +118,18 @@ def test_no_collection_is_made_of_what_others_know_as_something_else() -> None:
             put_behind(cluster, b"sum", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
             assert await client.call(b"HSET", b"text", b"f", b"1") == WRONG
             assert await client.call(b"SADD", b"sum", b"m") == WRONG
-            for one_client in (client, other):
-                assert await one_client.call(b"GET", b"text") == bulk(b"text")
-                assert await one_client.call(b"GET", b"sum") == bulk(b"5")
+            for reader in (client, other):
+                assert await reader.call(b"GET", b"text") == bulk(b"text")
+                assert await reader.call(b"GET", b"sum") == bulk(b"5")
             await cluster.settle()
             assert await other.call(b"GET", b"text") == bulk(b"text")
 
     run(scenario())
 
 
-def test_what_was_taken_for_a_collection_is_a_value_again_in_all_sites() -> None:
-    """Far replicas have heard of the collection, and no read asks them: nothing else would tell them."""
+def test_collection_created_by_mistake_is_undone_in_all_sites() -> None:
+    """The remote replicas have received the collection, and no read queries them, so nothing else repairs
+    them."""
 
     async def scenario() -> None:
         async with Cluster(5, zones=("ams", "ams", "ams", "fra", "fra")) as cluster:
@@ -144,7 +145,7 @@ def test_what_was_taken_for_a_collection_is_a_value_again_in_all_sites() -> None
     run(scenario())
 
 
-def test_a_field_set_where_the_hash_is_unknown_leaves_its_expiry() -> None:
+def test_hset_at_a_node_that_missed_the_hash_keeps_its_ttl() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client, other = cluster.connect("n1"), cluster.connect("n2")
@@ -154,15 +155,15 @@ def test_a_field_set_where_the_hash_is_unknown_leaves_its_expiry() -> None:
             cluster.put("n1", b"h", b"")
             assert await client.call(b"HSET", b"h", b"g", b"2") == number(1)
             await cluster.settle()
-            for one_client in (client, other):
-                assert 50 < int((await one_client.call(b"TTL", b"h"))[1:]) <= 100
-                assert await one_client.call(b"HLEN", b"h") == number(2)
+            for reader in (client, other):
+                assert 50 < int((await reader.call(b"TTL", b"h"))[1:]) <= 100
+                assert await reader.call(b"HLEN", b"h") == number(2)
 
     run(scenario())
 
 
 def test_collections_that_change_while_they_are_copied_or_renamed() -> None:
-    """RENAME met a key that was no collection any more, and failed with an internal error."""
+    """Regression: RENAME found a key that was no longer a collection, and failed with an internal error."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:

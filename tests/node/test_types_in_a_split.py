@@ -1,4 +1,4 @@
-"""Counters and collections that are deleted on one side of a split, and written on the other."""
+"""Counters and collections that are deleted on one side of a network partition, and written on the other."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.node.cluster import Cluster, run
 
 
 async def split(cluster: Cluster) -> None:
-    """n1 alone, n2 and n3 together; each side may write."""
+    """Isolate n1 from n2 and n3, with quorums that let both sides write."""
     await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
     await cluster.wait_until(
         lambda: all(cluster.node(n).buckets.properties(b"0").w == 1 for n in cluster.names)
@@ -19,8 +19,8 @@ async def split(cluster: Cluster) -> None:
     await cluster.isolate("n1", "n2", "n3")
 
 
-async def everywhere(cluster: Cluster, *words: bytes) -> object:
-    """The answer of all nodes."""
+async def reply_of_all(cluster: Cluster, *words: bytes) -> object:
+    """Check that all nodes give the same reply, and return it."""
     replies = [decode(await cluster.connect(name).call(*words)) for name in cluster.names]
     assert all(reply == replies[0] for reply in replies), replies
     return replies[0]
@@ -35,8 +35,8 @@ READS = {b"SADD": [b"SMEMBERS"], b"HSET": [b"HKEYS"], b"ZADD": [b"ZRANGE"]}
 
 
 @pytest.mark.parametrize("add", ADDS)
-def test_what_was_added_after_a_delete_stays(add: bytes) -> None:
-    """Elements that are older than the DEL are gone, also those that it has not seen."""
+def test_elements_added_after_a_delete_survive(add: bytes) -> None:
+    """Elements that are older than the DEL are removed, even those that it has not seen."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -53,21 +53,22 @@ def test_what_was_added_after_a_delete_stays(add: bytes) -> None:
             await cluster.heal()
             await cluster.settle()
             await cluster.collect(0.25)
-            assert await everywhere(cluster, *read) == [b"after"]
+            assert await reply_of_all(cluster, *read) == [b"after"]
             await cluster.settle()
-            assert await everywhere(cluster, b"DBSIZE") == 1
+            assert await reply_of_all(cluster, b"DBSIZE") == 1
             # It is a collection like any other.
             assert await here.call(add, b"k", *ADDS[add](b"new")) == b":1\r\n"
-            assert sorted(await everywhere(cluster, *read)) == [b"after", b"new"]
+            assert sorted(await reply_of_all(cluster, *read)) == [b"after", b"new"]
             assert await there.call(b"DEL", b"k") == b":1\r\n"
             await cluster.collect(0.5)
-            assert await everywhere(cluster, b"EXISTS", b"k") == 0
+            assert await reply_of_all(cluster, b"EXISTS", b"k") == 0
 
     run(scenario())
 
 
-def test_what_has_replaced_a_collection_stays() -> None:
-    """Elements that are newer than the SET do not bring it back, nor does a type give way to an old one."""
+def test_value_that_replaced_a_collection_survives() -> None:
+    """Elements newer than the SET do not revive the collection, and the old type does not replace a newer
+    one."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -85,13 +86,13 @@ def test_what_has_replaced_a_collection_stays() -> None:
             await cluster.heal()
             await cluster.settle()
             await cluster.collect(0.25)
-            assert await everywhere(cluster, b"GET", b"text") == b"v"
-            assert await everywhere(cluster, b"HGETALL", b"hash") == [b"f", b"v"]
+            assert await reply_of_all(cluster, b"GET", b"text") == b"v"
+            assert await reply_of_all(cluster, b"HGETALL", b"hash") == [b"f", b"v"]
 
     run(scenario())
 
 
-def test_a_remove_of_all_elements_leaves_what_it_has_not_seen() -> None:
+def test_removing_all_elements_keeps_those_added_concurrently() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             here, there = cluster.connect("n1"), cluster.connect("n2")
@@ -103,13 +104,13 @@ def test_a_remove_of_all_elements_leaves_what_it_has_not_seen() -> None:
             await here.call(b"SREM", b"s", b"old")
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"SMEMBERS", b"s") == [b"before"]
+            assert await reply_of_all(cluster, b"SMEMBERS", b"s") == [b"before"]
 
     run(scenario())
 
 
-def test_increments_that_go_on_with_a_deleted_counter_are_gone() -> None:
-    """A node adds to the total that it has begun before."""
+def test_increments_that_continue_a_deleted_counter_are_discarded() -> None:
+    """The node adds to a total that it began before the delete."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -122,19 +123,19 @@ def test_increments_that_go_on_with_a_deleted_counter_are_gone() -> None:
             await there.call(b"INCRBY", key, b"100")
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"EXISTS", key) == 0
+            assert await reply_of_all(cluster, b"EXISTS", key) == 0
             assert await there.call(b"INCRBY", key, b"5") == b":5\r\n"
             assert await here.call(b"GET", key) == bulk(b"5")
 
     run(scenario())
 
 
-FAR = b"9000000000"
+LONG_TTL_MS = b"9000000000"
 
 
 @pytest.mark.parametrize("expires_first", [True, False])
 @pytest.mark.parametrize("add", ADDS)
-def test_an_expiry_counts_for_a_collection_that_begins_twice(add: bytes, expires_first: bool) -> None:
+def test_ttl_applies_to_a_collection_that_both_sides_create(add: bytes, expires_first: bool) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await split(cluster)
@@ -144,14 +145,14 @@ def test_an_expiry_counts_for_a_collection_that_begins_twice(add: bytes, expires
             if not expires_first:
                 await there.call(add, b"k", *ADDS[add](b"there"))
                 await cluster.pass_s(1)
-            assert await here.call(b"PEXPIRE", b"k", FAR) == b":1\r\n"
+            assert await here.call(b"PEXPIRE", b"k", LONG_TTL_MS) == b":1\r\n"
             await cluster.pass_s(1)
             if expires_first:
                 await there.call(add, b"k", *ADDS[add](b"there"))
             await cluster.heal()
             await cluster.settle()
             await cluster.collect(0.25)
-            # What was added on the other side goes on with it.
+            # The elements from the other side share the TTL.
             await there.call(add, b"k", *ADDS[add](b"later"))
             for name in cluster.names:
                 client = cluster.connect(name)
@@ -159,7 +160,7 @@ def test_an_expiry_counts_for_a_collection_that_begins_twice(add: bytes, expires
                 read = [*READS[add], b"k", *([b"0", b"-1"] if add == b"ZADD" else [])]
                 assert sorted(decode(await client.call(*read))) == [b"here", b"later", b"there"]
             assert await here.call(b"PERSIST", b"k") == b":1\r\n"
-            assert await everywhere(cluster, b"PTTL", b"k") == -1
+            assert await reply_of_all(cluster, b"PTTL", b"k") == -1
 
     run(scenario())
 
@@ -168,10 +169,10 @@ def test_an_expiry_counts_for_a_collection_that_begins_twice(add: bytes, expires
 @pytest.mark.parametrize(
     ("write", "shown", "keeps_expiry"), [(b"INCR k", b"6", True), (b"SET k 7", b"7", False)]
 )
-def test_an_expiry_takes_nothing_from_other_writes(
+def test_expire_does_not_overwrite_concurrent_writes(
     write: bytes, shown: bytes, keeps_expiry: bool, expires_first: bool
 ) -> None:
-    """An EXPIRE writes a string again: what clients have written meanwhile is newer."""
+    """EXPIRE rewrites a string, but the concurrent writes of clients count as newer."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -182,20 +183,20 @@ def test_an_expiry_takes_nothing_from_other_writes(
             if not expires_first:
                 await there.call(*write.split())
                 await cluster.pass_s(60)
-            assert await here.call(b"PEXPIRE", b"k", FAR) == b":1\r\n"
+            assert await here.call(b"PEXPIRE", b"k", LONG_TTL_MS) == b":1\r\n"
             await cluster.pass_s(1)
             if expires_first:
                 await there.call(*write.split())
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"GET", b"k") == shown
+            assert await reply_of_all(cluster, b"GET", b"k") == shown
             assert decode(await here.call(b"PTTL", b"k")) > 8_000_000_000 * keeps_expiry - 2
 
     run(scenario())
 
 
 @pytest.mark.parametrize("exists", [True, False])
-def test_both_sides_push_and_pop_and_the_jobs_stand_in_the_order_of_time(exists: bool) -> None:
+def test_both_sides_push_and_pop_and_the_merged_list_is_in_time_order(exists: bool) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             here, there = cluster.connect("n1"), cluster.connect("n2")
@@ -210,7 +211,7 @@ def test_both_sides_push_and_pop_and_the_jobs_stand_in_the_order_of_time(exists:
                 assert [await client.call(b"LPOP", b"q") for client in (here, there)] == [bulk(b"old")] * 2
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"LRANGE", b"q", b"0", b"-1") == [b"a", b"b", b"c", b"d"]
+            assert await reply_of_all(cluster, b"LRANGE", b"q", b"0", b"-1") == [b"a", b"b", b"c", b"d"]
 
     run(scenario())
 
@@ -225,7 +226,7 @@ def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increm
             assert await cluster.connect("n1").call(b"INCR", b"k") == b":1\r\n"
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"GET", b"k") == b"101"
+            assert await reply_of_all(cluster, b"GET", b"k") == b"101"
 
     run(scenario())
 
@@ -233,7 +234,7 @@ def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increm
 @pytest.mark.parametrize("wait_s", [0.1, 1, 5])
 @pytest.mark.parametrize("first", [["INCRBY k 100", "PEXPIRE k 500"], ["SET k 10 PX 500", "INCRBY k 90"]])
 def test_the_ttl_of_a_new_counter_renews_no_expired_increments(first, wait_s):
-    """The split heals before or after the other side has removed them."""
+    """The network heals before or after the other side has removed them."""
 
     async def scenario():
         async with Cluster(3) as cluster:
@@ -247,7 +248,7 @@ def test_the_ttl_of_a_new_counter_renews_no_expired_increments(first, wait_s):
             await here.call(b"EXPIRE", b"k", b"600")
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"GET", b"k") == b"1"
+            assert await reply_of_all(cluster, b"GET", b"k") == b"1"
 
     run(scenario())
 
@@ -266,6 +267,6 @@ def test_a_counter_that_began_before_an_unseen_expiry_is_renewed_by_its_own_ttl(
             await here.call(b"EXPIRE", b"k", b"600")
             await cluster.heal()
             await cluster.settle()
-            assert await everywhere(cluster, b"GET", b"k") in (b"100", b"101")
+            assert await reply_of_all(cluster, b"GET", b"k") in (b"100", b"101")
 
     run(scenario())

@@ -1,4 +1,4 @@
-"""A node reports the room that it can use, and the data that it holds."""
+"""A node reports its usable capacity, and the data that it holds."""
 
 from __future__ import annotations
 

@@ -87,10 +87,10 @@ async def test_an_accepted_old_copy_is_refilled_unless_it_is_the_only_one(count)
 
 @in_virtual_time
 async def test_a_node_that_cannot_be_built_unlocks_its_directory(monkeypatch):
-    one, disk = core_cluster(1, engine="log"), SimFiles()
+    cluster, disk = core_cluster(1, engine="log"), SimFiles()
     monkeypatch.setattr(EmbeddedNode, "add_workers", Mock(side_effect=MemoryError))
     with pytest.raises(MemoryError):
-        await one.open("n1", files=disk)
+        await cluster.open("n1", files=disk)
     disk.lock("/data/LOCK").release()
 
 
@@ -105,7 +105,7 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
         node.buckets.resize(b"other", 2, 1)
         assert node.trees.part_built() == 0
 
-        told = (
+        spies = (
             spy(node.collector, "restart_first_scan"),
             spy(node.proofs, "suspend"),
             spy(node.members, "local_change"),
@@ -113,7 +113,7 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
         # This node has no staged copy of the new generation.
         node.buckets.update(node.buckets.for_write(BUCKET), generation=1)
         assert not node.anti_entropy.is_complete
-        assert all(method.called for method in told)
+        assert all(method.called for method in spies)
 
 
 @in_virtual_time

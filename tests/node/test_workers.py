@@ -1,4 +1,4 @@
-"""Background work runs once, reports its progress, and hands on its results."""
+"""Background work runs once, reports its progress, and returns its results."""
 
 from __future__ import annotations
 

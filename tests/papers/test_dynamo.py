@@ -19,8 +19,8 @@ def figure_ring(**more: int) -> Ring:
 
 
 def arc(start: str, end: str, **more: int) -> TokenRange:
-    places = {**FIGURE, **more}
-    return TokenRange(places[start], places[end])
+    positions = {**FIGURE, **more}
+    return TokenRange(positions[start], positions[end])
 
 
 def owned(ring: Ring, keys: int = 20_000) -> Counter[str]:
@@ -104,8 +104,8 @@ def test_node_holds_from_its_nth_predecessor_to_itself() -> None:
         assert ranges_held(figure_ring(), "A", n) == [arc("GFE"[n - 1], "A")]
 
 
-def test_key_is_kept_by_its_coordinator_and_the_next_two() -> None:
-    """4.3, figure 2: key K in (A, B] is kept by B, C and D."""
+def test_key_is_stored_by_its_coordinator_and_the_next_two() -> None:
+    """4.3, figure 2: key K in (A, B] is stored by B, C and D."""
     ring = figure_ring()
     assert [ring.nodes[index].name for index in ring.kernel.preference(150, 3)] == ["B", "C", "D"]
 

@@ -28,7 +28,7 @@ def view_of(layout: Layout, me: str, *, down: tuple[str, ...] = ()) -> View:
 
 
 def test_every_node_can_determine_the_nodes_of_any_key() -> None:
-    """4.3: each computes the same list from the same layout, whatever it knows besides."""
+    """4.3: each node computes the same list from the same layout, whichever nodes it sees as down."""
     copies = [Layout.decode(TEN.encoded) for _ in range(3)]
     views = [
         view_of(layout, name, down=down)
@@ -49,7 +49,7 @@ def test_list_holds_distinct_physical_nodes_only() -> None:
 
 
 def test_list_is_longer_than_n_to_account_for_failures() -> None:
-    """4.3: it goes on through all nodes, each once, and its first N are the replicas."""
+    """4.3: it contains every node once, and its first N are the replicas."""
     assert (np.sort(TEN.order, axis=1) == np.arange(10)).all()
     assert (TEN.order[:, :3] == TEN.assignment).all()
 
@@ -77,28 +77,28 @@ def test_operations_go_to_the_first_n_healthy_nodes() -> None:
             assert reachable[row.index(3)] == healthy[-1]
 
 
-def test_each_stand_in_keeps_the_writes_of_one_node() -> None:
-    """4.6: the replica's metadata names the node it was meant for, so who stands in for whom is fixed."""
+def test_each_fallback_stores_the_writes_of_one_node() -> None:
+    """4.6: the replica's metadata names its intended node, so each fallback replaces one specific primary."""
     targets = view_of(TEN, "n000", down=("n002", "n003", "n004")).targets(3)
     for reachable in selection.reachable(targets).tolist():
         assert len(set(reachable)) == 3
         assert NO_NODE not in reachable
 
 
-def test_every_node_chooses_the_same_stand_ins() -> None:
-    """4.6: two coordinators that see the same failures put the replica at the same place."""
+def test_every_node_chooses_the_same_fallbacks() -> None:
+    """4.6: two coordinators that see the same failures send the replica to the same node."""
     down = ("n002", "n003")
-    one, other = (view_of(TEN, me, down=down).targets(3) for me in ("n000", "n008"))
-    assert (selection.reachable(one) == selection.reachable(other)).all()
+    first, second = (view_of(TEN, me, down=down).targets(3) for me in ("n000", "n008"))
+    assert (selection.reachable(first) == selection.reachable(second)).all()
 
 
 def test_work_of_a_failed_node_is_spread_over_all_others() -> None:
-    """4.2, 4.6: no single node takes over; each of the nine stands in for about a ninth."""
+    """4.2, 4.6: no single node takes over. Each of the other nine is the fallback for about a ninth."""
     targets = view_of(TEN, "n000", down=("n003",)).targets(3)
-    stands_in = Counter(selection.reachable(targets)[targets.primaries == 3].tolist())
-    mean = sum(stands_in.values()) / 9
-    assert len(stands_in) == 9
-    assert all(0.6 * mean < count < 1.5 * mean for count in stands_in.values())
+    fallbacks = Counter(selection.reachable(targets)[targets.primaries == 3].tolist())
+    mean = sum(fallbacks.values()) / 9
+    assert len(fallbacks) == 9
+    assert all(0.6 * mean < count < 1.5 * mean for count in fallbacks.values())
 
 
 def test_write_is_rejected_only_if_all_nodes_are_unavailable() -> None:
@@ -109,8 +109,8 @@ def test_write_is_rejected_only_if_all_nodes_are_unavailable() -> None:
         assert ((selection.reachable(view.targets(3)) == view.me).sum(axis=1) == 1).all()
 
 
-def test_lists_span_data_centres_so_that_one_may_fail_whole() -> None:
-    """4.6: with two zones, each partition has a replica in both, and stand-ins for the zone that is gone."""
+def test_lists_span_data_centres_so_that_a_whole_one_may_fail() -> None:
+    """4.6: with two zones, each partition has a replica in both, and fallbacks for the zone that is down."""
     assert set(distinct(ZONES, [node.zone for node in ZONES.nodes])) == {2}
     for zone in ("z0", "z1"):
         down = tuple(node.node for node in ZONES.nodes if node.zone == zone)
@@ -124,7 +124,7 @@ def test_lists_span_data_centres_so_that_one_may_fail_whole() -> None:
 
 
 def test_outage_does_not_change_the_layout() -> None:
-    """4.8.1: it rarely signifies a permanent departure; lists stay what they were."""
+    """4.8.1: an outage rarely signifies a permanent departure, so the preference lists are unchanged."""
     up, down = view_of(TEN, "n000"), view_of(TEN, "n000", down=("n005",))
     assert (up.targets(3).primaries == down.targets(3).primaries).all()
 
@@ -153,11 +153,11 @@ def test_joining_node_takes_from_all_and_leaving_node_gives_to_all() -> None:
 
 
 def test_change_of_membership_needs_agreement_and_is_explicit() -> None:
-    """4.8.1, 6.2: an administrator's command on any one node, agreed by gossip; strategy 3 asks for it."""
-    one, other = LayoutState(TEN), LayoutState(Layout.decode(TEN.encoded))
-    one.stage(LayoutChange("leave", NodeId("n001")))
-    other.merge(one.export())
-    layout = other.committed(other.plan())
-    one.merge(other.export())
-    assert one.layout == layout
+    """4.8.1, 6.2: an administrator's command on any node, agreed by gossip. Strategy 3 requires this."""
+    first, second = LayoutState(TEN), LayoutState(Layout.decode(TEN.encoded))
+    first.stage(LayoutChange("leave", NodeId("n001")))
+    second.merge(first.export())
+    layout = second.committed(second.plan())
+    first.merge(second.export())
+    assert first.layout == layout
     assert (layout.assignment == place(layout.nodes, 1024, 3, before=(TEN.names, TEN.assignment))).all()

@@ -10,14 +10,14 @@ SX, SY, SZ = 1, 2, 3
 
 
 def test_figure_3_evolution_of_an_object() -> None:
-    """4.4, Figure 3: D1 to D5, who descends from whom, and what a node may forget."""
+    """4.4, Figure 3: which of D1 to D5 descend from which, and which versions a node may discard."""
     d1 = VectorClock().increment("Sx")
     d2 = d1.increment("Sx")
     d3, d4 = d2.increment("Sy"), d2.increment("Sz")
     assert d2 == VectorClock({"Sx": 2})
     assert d3 == VectorClock({"Sx": 2, "Sy": 1})
     assert d4 == VectorClock({"Sx": 2, "Sz": 1})
-    # A node that has D1 and D2 and receives D4 may forget them; one that has D3 keeps both.
+    # A node that has D1 and D2 and receives D4 may discard them. One that has D3 keeps both D3 and D4.
     assert d4.descends(d1)
     assert d4.descends(d2)
     assert d3.compare(d4) == "concurrent"
@@ -44,8 +44,8 @@ def test_figure_3_with_version_sets() -> None:
     assert [value.payload for value in d5.values] == [b"D5"]
 
 
-def test_oldest_pair_goes_when_the_clock_is_too_long() -> None:
-    """4.4: at a threshold the pair whose update is longest ago is removed."""
+def test_oldest_pair_is_removed_when_the_clock_is_too_long() -> None:
+    """4.4: at a threshold, the least recently updated pair is removed."""
     clock = VectorClock()
     for turn in range(11):
         clock = clock.increment(f"S{turn}", now_ms=100 + turn)
@@ -57,7 +57,7 @@ def test_oldest_pair_goes_when_the_clock_is_too_long() -> None:
     assert truncated.truncate() is truncated
 
 
-def test_truncation_costs_the_relation_to_a_descendant() -> None:
+def test_truncation_can_lose_the_descendant_relationship() -> None:
     """4.4 admits it: a descendant whose old pairs are gone looks concurrent to its own ancestor."""
     ancestor = VectorClock({"old": 1}, now_ms=1)
     descendant = ancestor
@@ -68,7 +68,7 @@ def test_truncation_costs_the_relation_to_a_descendant() -> None:
 
 
 def test_equal_times_are_truncated_alike_everywhere() -> None:
-    """Not in the paper: which of two equally old pairs goes must not depend on the order they came in."""
+    """Not in the paper: which of two equally old pairs is removed must not depend on their arrival order."""
     names = [f"S{number:02}" for number in range(14)]
     kept = set()
     for seed in range(5):
@@ -101,11 +101,11 @@ def test_clock_of_server_ids_loses_a_concurrent_write_or_keeps_everything() -> N
     second = first.increment("Sx")
     assert second.descends(first)
     base = VersionSet().event(actor=SX, stamp=1, payload=b"base")
-    one = base.event(actor=SX, stamp=2, payload=b"one", covers=base.context)
-    two = one.event(actor=SX, stamp=3, payload=b"two", covers=base.context)
-    assert [value.payload for value in two.values] == [b"one", b"two"]
-    three = two.event(actor=SX, stamp=4, payload=b"three", covers=one.context)
-    assert [value.payload for value in three.values] == [b"two", b"three"]
+    first_write = base.event(actor=SX, stamp=2, payload=b"one", covers=base.context)
+    second_write = first_write.event(actor=SX, stamp=3, payload=b"two", covers=base.context)
+    assert [value.payload for value in second_write.values] == [b"one", b"two"]
+    third_write = second_write.event(actor=SX, stamp=4, payload=b"three", covers=first_write.context)
+    assert [value.payload for value in third_write.values] == [b"two", b"three"]
 
 
 def test_worked_examples_of_dotted_version_vector_sets() -> None:

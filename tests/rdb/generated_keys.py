@@ -1,4 +1,4 @@
-"""Draws keys of every kind in any order, with lengths and numbers around each step of an encoding."""
+"""Generates keys of every kind in any order, with lengths and numbers around each boundary of an encoding."""
 
 from __future__ import annotations
 
@@ -106,10 +106,10 @@ class KeySource:
         ids = self.ids(rng.choice([0, *[self.count()] * 5]))
         usual = self.texts(rng.choice([1, 2, 3, 124, 125]) if len(ids) < 9 else 1)
         entries = []
-        for one in ids:
+        for entry_id in ids:
             names = usual if rng.random() < 0.7 else self.texts(rng.randint(1, 3))
             long_share = 2 / len(ids) / len(names)
-            entries.append((one, [word for name in names for word in (name, self.text(long_share))]))
+            entries.append((entry_id, [word for name in names for word in (name, self.text(long_share))]))
         stream = RdbStream(entries, ids[-1] if ids else (0, 0), len(entries))
         if self.version >= (7, 0) and ids and rng.random() < 0.5:
             stream.max_deleted_id, _ = entries.pop(rng.randrange(len(entries)))
@@ -126,15 +126,15 @@ class KeySource:
                 RdbConsumer(consumer, seen_at_ms, rng.choice([-1, 5]) if is_apart else seen_at_ms)
             )
         pending = [
-            RdbPending(one, rng.choice(consumers).name, rng.randrange(1 << 40), rng.choice(NUMBERS[:-4]))
-            for one, _ in stream.entries
+            RdbPending(entry_id, rng.choice(consumers).name, rng.randrange(1 << 40), rng.choice(NUMBERS[:-4]))
+            for entry_id, _ in stream.entries
             if rng.random() < 0.5
         ]
         return RdbGroup(name, stream.last_id, stream.entries_added, consumers, pending)
 
 
 def keys_with(text: bytes) -> list[RdbKey]:
-    """Keys that have a text in each place that takes one."""
+    """Keys that contain ``text`` in every position that takes a string."""
     entries = [((1, 0), [b"f", text]), ((2, 0), [text, b"v", b"g", b"w"]), ((3, 0), [b"f", b"last"])]
     group = RdbGroup(text, (3, 0), 3, [RdbConsumer(text, 7, 7)], [RdbPending((2, 0), text, 7, 1)])
     values = [

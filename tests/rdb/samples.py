@@ -109,11 +109,11 @@ def _stream(call, key: bytes, with_times: bool) -> dict:
     names = [b"name", b"pending", *[b"seen-time", b"active-time"] * with_times]
     groups = [
         [group.get(name) for name in (b"name", b"last-delivered-id", b"entries-read", b"pending")]
-        + [[_pairs(one).get(name) for name in names] for one in group[b"consumers"]]
+        + [[_pairs(consumer).get(name) for name in names] for consumer in group[b"consumers"]]
         for group in map(_pairs, found[b"groups"])
     ]
-    facts = b"entries", b"last-generated-id", b"entries-added", b"max-deleted-entry-id"
-    return {b"groups": groups} | {name: found.get(name) for name in facts}
+    fields = b"entries", b"last-generated-id", b"entries-added", b"max-deleted-entry-id"
+    return {b"groups": groups} | {name: found.get(name) for name in fields}
 
 
 def contents(call, version: str, with_times: bool = True) -> dict[bytes, Any]:
@@ -155,10 +155,10 @@ def signed(body: bytes, version: int = 9) -> bytes:
 
 def mutated(data: bytes, rng: random.Random) -> bytes:
     """Bytes with one or two changes. Most changes keep the length, so they pass the outer checks."""
-    made = bytearray(data)
+    result = bytearray(data)
     for _ in range(rng.randint(1, 2)):
-        at = rng.randrange(len(made) + 1)
+        at = rng.randrange(len(result) + 1)
         marker = bytes([rng.choice(b"\x00\x01\x7f\x80\xc3\xdf\xf0\xf4\xfe\xff")])
         new = rng.choice([rng.randbytes(1), marker, marker, b"\x81" + b"\xff" * 8, b""])
-        made[at : at + rng.choice([1, len(new)])] = new
-    return bytes(made)
+        result[at : at + rng.choice([1, len(new)])] = new
+    return bytes(result)

@@ -39,7 +39,7 @@ def test_the_version_rises_with_the_data():
     assert read(files[-1]) == read(files[-2]) == KEYS
 
 
-def test_each_cut_and_each_changed_bit_is_found():
+def test_every_truncation_and_a_bit_flip_in_every_byte_are_detected():
     file = file_of(KEYS)
     for at in range(len(file)):
         with pytest.raises(UnreadableRdbError, match="ends too early") as caught:
@@ -77,7 +77,7 @@ def test_an_error_has_the_offset_and_the_cause(data, text):
     ],
     ids=["string", "count", "false length", "compressed string", "compressed listpack"],
 )
-def test_no_length_takes_memory_before_its_check(value, bytes_max, is_piped):
+def test_no_memory_is_allocated_for_an_unchecked_length(value, bytes_max, is_piped):
     data = b"REDIS0011" + value + END
     file = gzip.GzipFile(fileobj=io.BytesIO(gzip.compress(data))) if is_piped else io.BytesIO(data)
     tracemalloc.start()
@@ -98,7 +98,7 @@ def test_encodings_of_old_versions():
     assert read(b"REDIS0004\xfd\x02\x00\x00\x00\x00\x01k\x01v\xff") == [RdbKey(0, b"k", b"v", 2000)]
 
 
-def test_data_of_modules_and_clusters_is_passed_over():
+def test_data_of_modules_and_clusters_is_skipped():
     module = b"\xf7\x00\x02\x02\x03ffff\x04dddddddd\x05\x01s\x00"
     key = b"\xf4\x07\x01\x00\xf3\x01name\x02\x07\x00\x00\x01k\x01v"
     assert read(b"REDIS0013" + module + key + END + b"*1\r\n") == [

@@ -1,4 +1,4 @@
-"""Generated files come back whole from Sadik's reader, and from each version of Redis and Valkey."""
+"""Generated files round-trip through Sadik's reader, and through each version of Redis and Valkey."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def texts_of(lengths: Iterable[int]) -> list[bytes]:
 
 @settings(max_examples=150)
 @given(SEEDS, st.sampled_from(VERSIONS), st.integers(1, 12))
-def test_any_keys_in_any_order_come_back(seed: int, version: str, count: int) -> None:
+def test_any_keys_in_any_order_round_trip(seed: int, version: str, count: int) -> None:
     target = TARGETS[version]
     keys = KeySource(random.Random(seed), target[1]).keys(count)
     assert list(RdbReader(io.BytesIO(file_of(keys, *target)))) == keys
@@ -46,7 +46,7 @@ def test_any_keys_in_any_order_come_back(seed: int, version: str, count: int) ->
 
 
 @pytest.mark.parametrize("version", ["redis-7.2", "redis-8"])
-def test_each_length_comes_back_from_each_place(version: str) -> None:
+def test_each_length_round_trips_in_each_position(version: str) -> None:
     keys = [key for text in texts_of([*LENGTHS, *HUGE_LENGTHS]) for key in keys_with(text)]
     assert list(RdbReader(io.BytesIO(file_of(keys, *TARGETS[version])))) == keys
 
@@ -61,7 +61,7 @@ def test_each_length_comes_back_from_each_place(version: str) -> None:
         (True, None, b"\x7f\xff", "Valkey 9.1 or later"),
     ],
 )
-def test_a_value_of_16378_bytes_has_the_form_of_its_server(valkey, version, size, loaded_by) -> None:
+def test_value_of_16378_bytes_is_encoded_for_its_target_server(valkey, version, size, loaded_by) -> None:
     file = io.BytesIO()
     writer = RdbWriter(file, valkey, version)
     writer.write(RdbKey(0, b"other", RdbStream([((1, 0), [b"f", b"y" * 16_377])], (1, 0), 1)))
@@ -76,13 +76,13 @@ def test_a_value_of_16378_bytes_has_the_form_of_its_server(valkey, version, size
 
 
 def check_stream(call: Any, key: bytes, stream: RdbStream) -> None:
-    entries = [[b"%d-%d" % one, words] for one, words in stream.entries]
+    entries = [[b"%d-%d" % entry_id, words] for entry_id, words in stream.entries]
     assert call("XRANGE", key, "-", "+") == entries
     assert call("XREVRANGE", key, "+", "-") == entries[::-1]
     for group in stream.groups:
         pending = call("XPENDING", key, group.name, "-", "+", 1 << 20)
-        assert [(one[0], one[1], one[3]) for one in pending] == [
-            (b"%d-%d" % one.id, one.consumer, one.deliveries) for one in group.pending
+        assert [(row[0], row[1], row[3]) for row in pending] == [
+            (b"%d-%d" % entry.id, entry.consumer, entry.deliveries) for entry in group.pending
         ]
 
 
@@ -147,7 +147,7 @@ def test_a_server_loads_any_keys_in_any_order(version: str, tmp_path_factory, se
 @pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_server_loads_each_length_in_each_place(version: str, tmp_path: Path) -> None:
+def test_server_loads_each_length_in_each_position(version: str, tmp_path: Path) -> None:
     keys = [key for text in texts_of([*LENGTHS, (1 << 21) - 6]) for key in keys_with(text)]
     check_server(version, tmp_path, keys, *TARGETS[version])
 

@@ -1,4 +1,4 @@
-"""Files, payloads and commands beside each version of Redis and Valkey."""
+"""Files, payloads and commands, tested against each version of Redis and Valkey."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def saved(call, directory) -> list:
 
 
 @EACH_VERSION
-def test_all_keys_come_back_by_file_by_payload_and_by_commands(version, tmp_path):
+def test_all_keys_round_trip_by_file_by_payload_and_by_commands(version, tmp_path):
     policy = "allkeys-lru" if VERSIONS.index(version) % 2 else "allkeys-lfu"
     with server(version, tmp_path, "--maxmemory-policy", policy, "--list-compress-depth", "1") as call:
         call("SET", "first", "database")
@@ -58,7 +58,7 @@ def test_the_oldest_server_loads_the_keys_of_the_newest(tmp_path):
         assert contents(call, "redis-6") == before
 
 
-def test_the_parts_that_are_left_out_are_named(tmp_path):
+def test_skipped_parts_are_reported(tmp_path):
     with server("redis-8", tmp_path) as call:
         call("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() return 1 end)")
         call("VADD", "vectors", "VALUES", 2, 0.5, 1, "element")
@@ -68,7 +68,7 @@ def test_the_parts_that_are_left_out_are_named(tmp_path):
         call("XREADGROUP", "GROUP", "g", "ann", "STREAMS", "stream", ">")
         call("XNACK", "stream", "g", "FAIL", "IDS", 1, added)
         found = saved(call, tmp_path)
-        assert {(one.key, one.what) for one in found if isinstance(one, RdbSkipped)} == {
+        assert {(entry.key, entry.what) for entry in found if isinstance(entry, RdbSkipped)} == {
             (None, "the function library shop"),
             (b"vectors", "a value of the module type vectorset"),
             (b"array", "a value of the type array"),
@@ -76,7 +76,7 @@ def test_the_parts_that_are_left_out_are_named(tmp_path):
         }
         with pytest.raises(RdbError, match="module type vectorset is not supported"):
             decode_payload(call("DUMP", "vectors"))
-        (stream,) = [one.value for one in found if isinstance(one, RdbKey)]
+        (stream,) = [entry.value for entry in found if isinstance(entry, RdbKey)]
         call("RESTORE", "copy", 0, encode_payload(stream))
         assert call("XAUTOCLAIM", "copy", "g", "bob", 1_000_000, 0, "JUSTID")[1] == [added]
 

@@ -200,7 +200,7 @@ async def test_cleanup_is_complete_after_late_requests_and_repeats_on_demand(mon
 
 
 @in_virtual_time
-async def test_compared_replicas_that_have_left_do_not_stand_in_for_an_uncompared_member(monkeypatch):
+async def test_compared_replicas_that_have_left_do_not_replace_an_uncompared_member(monkeypatch):
     node = RebalancingNode(monkeypatch)
     node.buckets.set_properties(b"b", BucketProperties(w=1))
     node.present, node.silent = {ME, LEAVING}, {LEAVING}

@@ -56,35 +56,39 @@ class Workload:
     """Sequential client requests, and a model of what the buckets should contain."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
-        self.one = cluster
+        self._cluster = cluster
         self.rng = rng
         self.data: Data = {}
         self.turn = 0
         self.uncertain: set[tuple[bytes, bytes]] = set()
 
     async def call(self, entry: str, bucket: bytes, *words: bytes) -> bytes:
-        client = self.one.connect(entry)
+        client = self._cluster.connect(entry)
         if bucket != b"0":
             assert await client.call(b"SELECT", bucket) == b"+OK\r\n"
         return await client.call(*words)
 
     async def act(self, entries: list[str]) -> None:
         """Send one random request. While a node is isolated it may be refused, and then has no effect."""
-        is_absent = len(entries) < len(self.one.names)
+        is_absent = len(entries) < len(self._cluster.names)
         self.turn += 1
         rng, bucket, entry = self.rng, self.rng.choice(BUCKETS), self.rng.choice(entries)
         contents = self.data.setdefault(bucket, {})
         action = rng.random()
         if action < 0.1:
             reply = await self.call(entry, bucket, b"FLUSHDB")
-            if is_absent and self.one.node(entry).buckets.get(bucket).properties.n < 3 and b"needs" in reply:
+            if (
+                is_absent
+                and self._cluster.node(entry).buckets.get(bucket).properties.n < 3
+                and b"needs" in reply
+            ):
                 assert NOTHING_DONE.encode() in reply
                 return
             assert reply == b"+OK\r\n"
             contents.clear()
             self.uncertain = {bucket_key for bucket_key in self.uncertain if bucket_key[0] != bucket}
         elif action < 0.2:
-            node = self.one.node(entry)
+            node = self._cluster.node(entry)
             known = node.buckets.get(bucket).properties
             tags = bool(known.tags) if any(contents.values()) else rng.random() < 0.3
             try:
@@ -115,13 +119,13 @@ class Workload:
                     self.uncertain.discard(bucket_key)
                 assert reply[:1] != b"-", (entry, bucket, words, reply)
                 contents[key] = after
-        await self.one.pass_s(0.002)
+        await self._cluster.pass_s(0.002)
 
     async def check(self) -> None:
         """Check that clients read, through any node, what they have written."""
         for bucket, contents in self.data.items():
             for key in [*KEYS, *(b"set-" + key for key in KEYS)]:
-                entry = self.rng.choice(self.one.names)
+                entry = self.rng.choice(self._cluster.names)
                 if (bucket, key) in self.uncertain:
                     continue
                 if key.startswith(b"set-"):
@@ -231,7 +235,7 @@ async def act_in_each_step(cluster: Cluster, workload: Workload, rng: random.Ran
         if cluster.is_settled() and layout.is_settled:
             return
         await cluster.pass_s(0.02)
-    raise AssertionError("the move does not end")
+    raise AssertionError("the rebalancing does not end")
 
 
 @pytest.mark.sampled

@@ -19,8 +19,8 @@ from tests.network import in_virtual_time, run
 from tests.node.exchange_sides import BUCKET, STAMP, ExchangeCluster, Side, address, name_of, one
 
 
-def ask(side, question, kind):
-    return msgspec.msgpack.decode(side.answers.answer(question), type=kind)
+def ask(side, message, kind):
+    return msgspec.msgpack.decode(side.answers.answer(message), type=kind)
 
 
 @pytest.mark.parametrize(

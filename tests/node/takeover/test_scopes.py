@@ -23,9 +23,9 @@ def scope_of(me, demoted=(), *, is_starting=False):
     return scope
 
 
-def step(scope, me, told=(), **facts):
-    """Let all linked peers report, with the fields in ``reports``, and return the new routing inputs."""
-    now = situation(me, **facts)
+def step(scope, me, told=(), **situation_fields):
+    """Let all linked peers report, with each peer's fields in ``told``, and return the new routing inputs."""
+    now = situation(me, **situation_fields)
     for peer in now.up:
         scope.merge_report(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
     scope.step(now)

@@ -42,8 +42,8 @@ class Node:
     def merge_view(self, peer, marks, **fields):
         self.told[peer] = view_told_by(peer, marks=marks, **fields)
 
-    def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
-        now = situation(self.me, modes=MODES, **facts)
+    def step(self, topology=Topology(), *, is_starting=False, **situation_fields):  # noqa: B008
+        now = situation(self.me, modes=MODES, **situation_fields)
         return self.site_failover.step(
             now, RoutingInputs(now.view, topology=topology), is_starting=is_starting
         )

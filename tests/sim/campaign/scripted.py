@@ -40,12 +40,12 @@ def violated(trial):
     return {law for law, _ in trial.verdict.violations}
 
 
-def steps_of(story):
+def steps_of(history):
     """Parse steps of the form ``VERB START[-END] [WORDS]`` into verbs, calls and words.
 
     A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused.
     """
-    for verb, times, *words in map(str.split, story.split(",")):
+    for verb, times, *words in map(str.split, history.split(",")):
         start, _, end = times.partition("-")
         outcome = {"?": "unknown", "!": "refused"}.get(verb[-1], "done")
         yield verb.rstrip("?!"), Call("n1", (verb,), int(start), int(end or int(start) + 5), outcome), words

@@ -1,4 +1,4 @@
-"""Acts do to the machines what they promise. The machines and the operator only record their orders."""
+"""Each act has its intended effect. The machines and the operator are mocks that record their calls."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.network import in_virtual_time
 from tests.sim.campaign.scripted import ports_of, trial_of, violated
 
 
-class Stage:
-    """A nemesis whose ``events`` are its orders to the machines, its requests and its waits."""
+class RecordingNemesis:
+    """A nemesis whose ``events`` are its calls to the machines, its requests and its waits."""
 
     def __init__(self, *workloads, layout=3, spares=1, **options):
         self.trial = trial = trial_of(*workloads, **options)
@@ -55,18 +55,18 @@ class Stage:
 @pytest.mark.parametrize(("nodes", "layout"), [(3, 3), (1, 3), (4, 4)])
 @in_virtual_time
 async def test_the_founder_returns_empty_and_without_seeds(nodes, layout):
-    stage = Stage(nodes=nodes, layout=layout, spares=2)
-    assert await stage.perform("wipe_founder")
-    assert stage.events == ["kill n1", "wipe n1", "wait", "start n1 without seeds"]
-    assert stage.trial.split.is_open == (nodes > 3), "a lone wipe excuses nothing without fallbacks"
+    recorder = RecordingNemesis(nodes=nodes, layout=layout, spares=2)
+    assert await recorder.perform("wipe_founder")
+    assert recorder.events == ["kill n1", "wipe n1", "wait", "start n1 without seeds"]
+    assert recorder.trial.split.is_open == (nodes > 3), "a lone wipe excuses nothing without fallbacks"
 
 
 @pytest.mark.parametrize(("layout", "loser"), [(2, ""), (None, ""), (3, "n2")])
 @in_virtual_time
-async def test_the_founder_keeps_its_disk_unless_two_other_replicas_are_whole(layout, loser):
-    stage = Stage(layout=layout)
-    stage.nemesis._node_with_loss = loser
-    assert (await stage.perform("wipe_founder"), stage.events) == (False, [])
+async def test_founder_keeps_its_disk_unless_two_other_replicas_are_intact(layout, loser):
+    recorder = RecordingNemesis(layout=layout)
+    recorder.nemesis._node_with_loss = loser
+    assert (await recorder.perform("wipe_founder"), recorder.events) == (False, [])
 
 
 @pytest.mark.parametrize(
@@ -74,48 +74,49 @@ async def test_the_founder_keeps_its_disk_unless_two_other_replicas_are_whole(la
 )
 @in_virtual_time
 async def test_a_forced_revert_must_end_the_join_of_a_dead_node(status, layout, laws):
-    stage = Stage(layout=layout)
+    recorder = RecordingNemesis(layout=layout)
 
     async def ask(method, path, node):
-        assert node not in stage.down
-        stage.events.append(f"{method} {path}")
+        assert node not in recorder.down
+        recorder.events.append(f"{method} {path}")
         return Response(status, b"")
 
-    stage.operator.ask = ask
-    assert await stage.perform("lose_newcomer")
-    stage.operator.change_layout.assert_awaited_once_with({"action": "join", "node": "n4"})
-    assert stage.events[-4:] == ["kill n4", "wait", "DELETE /v1/layout/stage?force=1", "start n4"]
-    assert violated(stage.trial) == laws
-    assert await stage.nemesis.lose_newcomer(random.Random(1)) is False
+    recorder.operator.ask = ask
+    assert await recorder.perform("lose_newcomer")
+    recorder.operator.change_layout.assert_awaited_once_with({"action": "join", "node": "n4"})
+    assert recorder.events[-4:] == ["kill n4", "wait", "DELETE /v1/layout/stage?force=1", "start n4"]
+    assert violated(recorder.trial) == laws
+    assert await recorder.nemesis.lose_newcomer(random.Random(1)) is False
 
 
 @pytest.mark.parametrize("home", ["z0", "z1"])
 @in_virtual_time
 async def test_a_site_lags_before_the_home_is_cut_off_and_tickets_wait_between(home):
     for seed in range(12):
-        stage, waits = Stage("tickets", sites=3, properties={"home": home}), []
-        trial = stage.trial
+        recorder, waits = RecordingNemesis("tickets", sites=3, properties={"home": home}), []
+        trial = recorder.trial
 
-        async def wait(beats, stage=stage, trial=trial, waits=waits):
-            links = {frozenset(map(trial.sites.get, path)) for path in stage.cuts}
+        async def wait(beats, recorder=recorder, trial=trial, waits=waits):
+            links = {frozenset(map(trial.sites.get, path)) for path in recorder.cuts}
             assert all(home in link for link in links)
-            waits.append(((len(stage.cuts), trial.holds_tickets), beats))
+            waits.append(((len(recorder.cuts), trial.holds_tickets), beats))
 
         trial.wait = wait
-        assert await stage.perform("lose_home", seed)
+        assert await recorder.perform("lose_home", seed)
         phases = {
-            state: sum(beats for _, beats in some) for state, some in groupby(waits[1:], lambda it: it[0])
+            state: sum(beats for _, beats in group)
+            for state, group in groupby(waits[1:], lambda entry: entry[0])
         }
         assert [*phases] == [(2, False), (2, True), (4, False)]
         assert phases[2, False] > 2.5, "the lagging site's links time out"
         assert phases[4, False] > 1.5, "the home counts as down"
-        assert (stage.cuts, trial.site_cut_only.is_open) == (set(), True)
+        assert (recorder.cuts, trial.site_cut_only.is_open) == (set(), True)
 
 
 @pytest.mark.parametrize(("workload", "sites"), [("tickets", 2), ("counters", 3)])
 @in_virtual_time
 async def test_a_home_is_lost_only_with_tickets_and_three_sites(workload, sites):
-    assert not await Stage(workload, sites=sites, properties={"home": "z0"}).perform("lose_home")
+    assert not await RecordingNemesis(workload, sites=sites, properties={"home": "z0"}).perform("lose_home")
 
 
 @pytest.mark.parametrize(
@@ -123,39 +124,39 @@ async def test_a_home_is_lost_only_with_tickets_and_three_sites(workload, sites)
 )
 @in_virtual_time
 async def test_only_a_cut_without_another_fault_severs_sites(kinds, is_severed):
-    stage = Stage("tickets", sites=3, properties={"home": "z0"})
+    recorder = RecordingNemesis("tickets", sites=3, properties={"home": "z0"})
     for kind in kinds:
-        await stage.perform(kind)
-    assert stage.trial.site_cut_only.is_open == is_severed
+        await recorder.perform(kind)
+    assert recorder.trial.site_cut_only.is_open == is_severed
 
 
 @pytest.mark.parametrize("kind", ["wipe_founder", "lose_newcomer", "kill"])
-@pytest.mark.parametrize("is_troubled", [False, True])
+@pytest.mark.parametrize("has_fault", [False, True])
 @in_virtual_time
-async def test_the_cluster_recovers_before_an_act_that_must_be_alone(kind, is_troubled):
-    stage = Stage()
-    if is_troubled:
-        stage.trial.fault_periods.open(0)
-    await stage.nemesis._prepare(Episode((Act(kind),)), random.Random(1))
-    assert stage.operator.wait_recovered.called == (is_troubled and kind != "kill")
-    assert not stage.machines.back_up.called
+async def test_the_cluster_recovers_before_an_act_that_must_be_alone(kind, has_fault):
+    recorder = RecordingNemesis()
+    if has_fault:
+        recorder.trial.fault_periods.open(0)
+    await recorder.nemesis._prepare(Episode((Act(kind),)), random.Random(1))
+    assert recorder.operator.wait_recovered.called == (has_fault and kind != "kill")
+    assert not recorder.machines.back_up.called
 
 
 @in_virtual_time
 async def test_a_restore_uses_the_backup_of_an_earlier_episode():
-    stage, rng = Stage(), random.Random(1)
-    assert not await stage.perform("back_up")
-    await stage.nemesis._prepare(Episode((Act("back_up"),)), rng)
-    made_ms, wakeups = stage.trial.now_ms(), stage.trial.wakeups
-    assert await stage.nemesis.back_up(rng)
-    assert (stage.trial.wakeups > wakeups, stage.trial.now_ms() > made_ms + 5000) == (True, True)
-    await stage.nemesis._prepare(Episode((Act("restore"),)), rng)
-    await stage.perform("restore")
-    stage.operator.restore.assert_awaited_once_with(stage.machines.back_up.return_value, made_ms)
+    recorder, rng = RecordingNemesis(), random.Random(1)
+    assert not await recorder.perform("back_up")
+    await recorder.nemesis._prepare(Episode((Act("back_up"),)), rng)
+    made_ms, wakeups = recorder.trial.now_ms(), recorder.trial.wakeups
+    assert await recorder.nemesis.back_up(rng)
+    assert (recorder.trial.wakeups > wakeups, recorder.trial.now_ms() > made_ms + 5000) == (True, True)
+    await recorder.nemesis._prepare(Episode((Act("restore"),)), rng)
+    await recorder.perform("restore")
+    recorder.operator.restore.assert_awaited_once_with(recorder.machines.back_up.return_value, made_ms)
 
 
 @pytest.mark.parametrize("bytes_per_s", [4000, 0])
-def test_a_narrowed_link_gets_its_bandwidth_back(bytes_per_s):
+def test_throttled_link_gets_its_bandwidth_back(bytes_per_s):
     machines = Mock(_hosts=lambda name: [name])
     SimulatedMachines.narrow(machines, "n1", "n2", bytes_per_s)
     ((sender, receiver, given),) = [call.args for call in machines._cluster.network.set_bandwidth.mock_calls]

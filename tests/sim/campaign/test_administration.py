@@ -152,13 +152,13 @@ async def test_an_acknowledged_change_without_an_effect_is_reported(monkeypatch,
     ],
 )
 @in_virtual_time
-async def test_the_story_tells_the_outcome_of_a_request(monkeypatch, response, outcome):
-    workload, story = workload_of("administration"), []
-    workload.trial.tell = story.append
+async def test_trial_log_shows_the_outcome_of_a_request(monkeypatch, response, outcome):
+    workload, log = workload_of("administration"), []
+    workload.trial.tell = log.append
     monkeypatch.setattr(administration, "over_http", lambda *_, **__: asyncio.sleep(0, response))
     call = await workload._request("PATCH", "/path", {"n": 1}, node="n2")
-    assert (call.outcome, story) == (outcome, [str(call)])
-    assert story[0].startswith("`PATCH /path {'n': 1} ` at n2")
+    assert (call.outcome, log) == (outcome, [str(call)])
+    assert log[0].startswith("`PATCH /path {'n': 1} ` at n2")
 
 
 @pytest.mark.parametrize(("fault", "laws"), [("", set()), ("stale", {Law.NO_TRAP}), ("down", {Law.NO_TRAP})])
@@ -191,7 +191,7 @@ async def test_only_the_final_read_must_show_a_change_made_during_a_fault(monkey
 
 
 @in_virtual_time
-async def test_a_request_carries_its_further_header(monkeypatch):
+async def test_request_carries_its_extra_header(monkeypatch):
     sent = []
 
     async def send_request(address, request, timeout_s):
@@ -205,18 +205,18 @@ async def test_a_request_carries_its_further_header(monkeypatch):
 
 @pytest.mark.deep
 def test_a_healthy_cluster_acknowledges_the_changes_and_breaks_no_law():
-    plan, story = (
+    plan, log = (
         TrialPlan(1, 2, (BucketPlan("app", ("administration",)),), (Episode(()),) * 4, stamina=99),
         [],
     )
-    verdict = simulate(plan, story.append)
+    verdict = simulate(plan, log.append)
     assert (verdict.violations, verdict.counts["checked metadata"] > 20) == ([], True)
     for request in ("PATCH /v1/buckets", "'add'", "'set'", "SADIK.BUCKET SET", "CONFIG SET notify"):
-        assert any(request in line and "(done:" in line for line in story), request
+        assert any(request in line and "(done:" in line for line in log), request
 
 
 @in_virtual_time
-async def test_a_restore_may_set_a_property_that_nobody_has_changed(monkeypatch):
+async def test_restore_may_set_a_property_that_no_request_has_changed(monkeypatch):
     metadata, workload = Metadata(monkeypatch), workload_of("administration")
     workload.rng.choices = lambda *_: ["restore"]
     await workload._change_bucket(workload.auditor)

@@ -1,4 +1,4 @@
-"""The seeds that ``make campaign`` has passed last are still clean, and so are the plans that once failed."""
+"""The seeds of the last passing ``make campaign`` still pass, and so do the plans that once failed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HERE = Path(__file__).parent
 PASSED = json.loads((HERE / "passed.json").read_text())
 SEEDS = range(PASSED["first_seed"], PASSED["first_seed"] + PASSED["seeds"])[:40]
 DRAWS = 3
-"""Any change of the code changes the delays of a run, so each plan runs with several draws of them."""
+"""Any code change alters the delays of a run, so each plan runs with several seeds."""
 
 
 @pytest.mark.deep
@@ -46,7 +46,7 @@ def test_a_workload_keeps_all_six_laws_on_a_healthy_cluster(name):
     assert verdict.counts["requests unknown"] == 0
 
 
-def test_a_trial_is_the_same_in_each_run():
+def test_trial_is_deterministic():
     episode = Episode((Act("rolling_restart"), Act("convert")))
     plan = TrialPlan(1, 2, (BucketPlan("app", ("tenants",), ("slots", "tags")),), (episode,), False, pages=1)
     assert simulate(plan).hash == simulate(plan).hash != simulate(replace(plan, seed=2)).hash

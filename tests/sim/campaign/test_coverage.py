@@ -48,15 +48,19 @@ def buckets():
     """The workloads and the properties of many drawn buckets."""
     rng = random.Random(1)
     drawn = [
-        one for _ in range(1500) for one in draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS)))
+        bucket_plan
+        for _ in range(1500)
+        for bucket_plan in draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS)))
     ]
     drawn += across_sites(rng, TrialPlan(1, 4, tuple(drawn[:500]), (), sites=2)).buckets
     return [
         (
-            one.workloads,
-            decode_properties(msgspec.json.encode(PLACEMENTS[one.placements[0]] | one.properties)),
+            bucket_plan.workloads,
+            decode_properties(
+                msgspec.json.encode(PLACEMENTS[bucket_plan.placements[0]] | bucket_plan.properties)
+            ),
         )
-        for one in drawn
+        for bucket_plan in drawn
     ]
 
 
@@ -93,7 +97,9 @@ def test_each_bucket_property_is_drawn_with_a_valid_value_that_is_not_its_defaul
     for properties in distinct:
         check_properties(properties)
     for field in msgspec.structs.fields(BucketProperties):
-        assert {getattr(one, field.name) for one in distinct} - {field.default, False}, field.name
+        assert {getattr(properties, field.name) for properties in distinct} - {field.default, False}, (
+            field.name
+        )
 
 
 def test_each_workload_runs_under_each_eviction_policy_in_a_full_cache(buckets):

@@ -30,7 +30,7 @@ def test_a_thousand_seeds_draw_every_part():
     assert all(callable(getattr(Nemesis, kind)) for kind in ACTS)
 
 
-def test_a_plan_is_read_as_it_was_written():
+def test_plan_round_trips_through_json():
     for seed in range(20):
         assert decode_trial(msgspec.json.encode(draw_trial(seed)).decode()) == draw_trial(seed)
 
@@ -50,7 +50,7 @@ def test_a_wrong_plan_is_refused_by_name(change, reason):
         decode_trial(msgspec.json.encode(msgspec.to_builtins(draw_trial(1)) | change).decode())
 
 
-def test_page_sizes_go_from_one_up_and_come_back():
+def test_drawn_page_sizes_start_at_one_and_are_restored_afterwards():
     shipped, drawn = copy_source.PAGE_KEYS, set()
     for seed in range(1, 60):
         with drawn_page_sizes(seed):

@@ -1,4 +1,5 @@
-"""The workloads excuse a lost update only after a split, a flush or an eviction that the policy allows."""
+"""Workloads excuse a lost update only after a network partition, a flush, or an eviction that the policy
+allows."""
 
 from __future__ import annotations
 
@@ -41,7 +42,7 @@ def violated(workload):
         (["locks"], VOLATILE, True),
     ],
 )
-def test_a_bucket_may_excuse_a_lost_key_but_never_a_revived_one(names, properties, may_lose):
+def test_bucket_may_excuse_a_lost_key_but_never_a_resurrected_one(names, properties, may_lose):
     workload = workload_of(*names, **properties)
     workload.report(Law.GONE, "back")
     workload.report(Law.KEPT, "lost")
@@ -79,7 +80,7 @@ def test_a_journal_keeps_its_acknowledged_entries(text, split, laws):
     assert violated(workload) == laws
 
 
-def test_a_failed_take_does_not_replace_a_held_lock():
+def test_failed_acquire_does_not_replace_a_held_lock():
     workload = workload_of("locks")
     workload._takes |= {"failed": call(0, "unknown"), "held": call(10)}
     workload._reads.append(call(20, reply="failed"))

@@ -95,10 +95,10 @@ def test_a_fault_hits_a_step_of_each_protocol(step, cause, workload):
 
 @pytest.mark.deep
 def test_a_backup_of_sites_and_processes_is_copied_back_deterministically():
-    plan, story = plan_of(Act("copy_back"), sites=2, processes=(2, 1, 3)), []
-    verdict = simulated.simulate(plan, story.append)
+    plan, log = plan_of(Act("copy_back"), sites=2, processes=(2, 1, 3)), []
+    verdict = simulated.simulate(plan, log.append)
     assert (verdict.counts["acts copy_back"], verdict.violations) == (1, [])
-    assert any("n3~3.2 logs" in line for line in story)
+    assert any("n3~3.2 logs" in line for line in log)
     assert verdict.hash == simulated.simulate(plan).hash
 
 

@@ -1,4 +1,4 @@
-"""The ledger finds each breach of laws 1 to 3 in a short history, and no breach in its lawful twin."""
+"""The ledger finds each violation of laws 1 to 3 in a short history, and none in a similar valid history."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from sadik.sim.campaign.verdict import Law
 TTL_MS = 1000
 
 
-def judged(story: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), properties=None, may_evict=False):
+def check_history(
+    steps: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), properties=None, may_evict=False
+):
     """The violated and the counted laws. A step is ``VERB START[-END] [VALUES]``.
 
     A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused. With ``~``
@@ -26,7 +28,7 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), prop
     trial.split.spans += map(list, split)
     trial.fault_periods.spans += map(list, fault_periods)
     ledger = Ledger(trial, "b", "key", ttl_ms=TTL_MS, may_evict=may_evict)
-    for verb, times, *values in map(str.split, story.split(",")):
+    for verb, times, *values in map(str.split, steps.split(",")):
         start, _, end = times.partition("-")
         outcome = {"?": "unknown", "~": "unknown", "!": "refused"}.get(verb[-1], "done")
         call = Call("n1", (verb,), int(start), int(end or int(start) + 5), outcome)
@@ -42,7 +44,7 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), prop
 
 
 @pytest.mark.parametrize(
-    ("story", "law"),
+    ("history", "law"),
     [
         ("added 0 a, read 10", Law.KEPT),
         ("added 0-20 a, read 10", None),
@@ -82,42 +84,42 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), prop
         ("added 0 a, renewed 10, added 1100 b, renewed 1110, read 1200 a b", Law.ENDS),
     ],
 )
-def test_short_histories(story, law):
-    assert judged(story) == [law if isinstance(law, set) else {law} - {None}, set()]
+def test_short_histories(history, law):
+    assert check_history(history) == [law if isinstance(law, set) else {law} - {None}, set()]
 
 
-def test_times_count_only_beyond_the_difference_of_the_clocks():
-    assert judged("deleted 0, added 100 a, read 200", skew_ms=200) == [set(), set()]
-    assert judged("deleted 0, added 300 a, read 400", skew_ms=200) == [{Law.KEPT}, set()]
-    assert judged("added 0 a, renewed 10, read 900, read 1100 a", skew_ms=200) == [set(), set()]
+def test_times_count_only_beyond_the_clock_skew():
+    assert check_history("deleted 0, added 100 a, read 200", skew_ms=200) == [set(), set()]
+    assert check_history("deleted 0, added 300 a, read 400", skew_ms=200) == [{Law.KEPT}, set()]
+    assert check_history("added 0 a, renewed 10, read 900, read 1100 a", skew_ms=200) == [set(), set()]
     # A delete reads first, so it needs no clock.
-    assert judged("added 0 a, deleted 10, read 20 a", skew_ms=200) == [{Law.GONE}, set()]
+    assert check_history("added 0 a, deleted 10, read 20 a", skew_ms=200) == [{Law.GONE}, set()]
 
 
-def test_a_sloppy_quorum_explains_only_the_requests_of_its_own_time():
-    assert judged("added 0 a, read 10, read 100 a", sloppy=[(0, 50)]) == [set(), {Law.ORDER}]
-    assert judged("added 0 a, read 10, read 100", sloppy=[(0, 50)]) == [{Law.KEPT}, {Law.ORDER}]
-    exact = {"consistent": True}
-    assert judged("added 0 a, read 10", sloppy=[(0, 50)], properties=exact) == [{Law.KEPT}, set()]
+def test_sloppy_quorum_excuses_only_requests_during_its_period():
+    assert check_history("added 0 a, read 10, read 100 a", sloppy=[(0, 50)]) == [set(), {Law.ORDER}]
+    assert check_history("added 0 a, read 10, read 100", sloppy=[(0, 50)]) == [{Law.KEPT}, {Law.ORDER}]
+    strong = {"consistent": True}
+    assert check_history("added 0 a, read 10", sloppy=[(0, 50)], properties=strong) == [{Law.KEPT}, set()]
 
 
-def test_a_renewal_in_a_split_is_lost_only_if_the_expired_key_is_written_anew():
+def test_renewal_during_a_partition_is_lost_only_if_the_expired_key_is_rewritten():
     renewed = "added 0 a, renewed 10, renewed 800, renewed 1600, renewed 2400"
-    assert judged(f"{renewed}, added 1200 b, read 2500 b", split=[(500, 2000)]) == [set(), set()]
-    assert judged(f"{renewed}, added 1200 b, read 2500 b", split=[(900, 1500)]) == [{Law.KEPT}, set()]
-    assert judged(f"{renewed}, added 900 b, read 2500 b", split=[(500, 2000)]) == [{Law.KEPT}, set()]
-    assert judged(f"{renewed}, read 2500", split=[(500, 2000)]) == [{Law.KEPT}, set()]
+    assert check_history(f"{renewed}, added 1200 b, read 2500 b", split=[(500, 2000)]) == [set(), set()]
+    assert check_history(f"{renewed}, added 1200 b, read 2500 b", split=[(900, 1500)]) == [{Law.KEPT}, set()]
+    assert check_history(f"{renewed}, added 900 b, read 2500 b", split=[(500, 2000)]) == [{Law.KEPT}, set()]
+    assert check_history(f"{renewed}, read 2500", split=[(500, 2000)]) == [{Law.KEPT}, set()]
 
 
 def test_a_failed_delete_cannot_remove_what_was_written_after_the_recovery():
-    story = "deleted? 0, added 60000 a, read 61000"
-    assert judged(story, fault_periods=[(0, 59000)]) == [set(), set()]
-    assert judged(story, fault_periods=[(0, 1000), (50000, 70000)]) == [{Law.KEPT}, set()]
+    history = "deleted? 0, added 60000 a, read 61000"
+    assert check_history(history, fault_periods=[(0, 59000)]) == [set(), set()]
+    assert check_history(history, fault_periods=[(0, 1000), (50000, 70000)]) == [{Law.KEPT}, set()]
 
 
 def test_a_cache_may_lose_a_value_but_may_not_bring_one_back():
-    assert judged("added 0 a, read 10", may_evict=True) == [set(), set()]
-    assert judged("added 0 a, deleted 10, read 20 a", may_evict=True) == [{Law.GONE}, set()]
+    assert check_history("added 0 a, read 10", may_evict=True) == [set(), set()]
+    assert check_history("added 0 a, deleted 10, read 20 a", may_evict=True) == [{Law.GONE}, set()]
 
 
 @pytest.mark.parametrize(

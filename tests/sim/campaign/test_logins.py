@@ -1,4 +1,4 @@
-"""The workload ``logins`` reports a session that goes back, and accepts the lawful twin of each history."""
+"""The workload ``logins`` reports a session that goes back in time, and accepts similar valid histories."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.sim.campaign.scripted import steps_of, violated, workload_of
 CACHE = {"properties": {"evict": True}}
 
 
-async def judged(story, *, periods="", **options):
+async def check_history(history_text, *, periods="", **options):
     """Return the violated laws. The other session takes the steps in capitals.
 
     Puts write the tokens 1, 2 and so on, and may name a TTL. ``sibling`` is a put without a new context.
@@ -30,7 +30,7 @@ async def judged(story, *, periods="", **options):
     trial = workload.trial
     for name in periods.split():
         getattr(trial, name).open(0)
-    for name, call, words in steps_of(story):
+    for name, call, words in steps_of(history_text):
         user, verb = workload._users[name.isupper()], name.lower()
 
         async def answer(*_, call=call, verb=verb, words=words, **__):
@@ -57,7 +57,7 @@ async def judged(story, *, periods="", **options):
 
 
 @pytest.mark.parametrize(
-    ("story", "law"),
+    ("history", "law"),
     [
         ("put 0, get 10 1", None),
         ("put 0, get 10", Law.KEPT),
@@ -95,12 +95,12 @@ async def judged(story, *, periods="", **options):
     ],
 )
 @in_virtual_time
-async def test_a_session_never_goes_back(story, law):
-    assert await judged(story) == {law} - {None}
+async def test_session_never_goes_back_in_time(history, law):
+    assert await check_history(history) == {law} - {None}
 
 
 @pytest.mark.parametrize(
-    ("story", "options", "law"),
+    ("history", "options", "law"),
     [
         ("put 0, get 58 1", {"properties": {"ttl_ms": 50}}, Law.ENDS),
         ("put 0 500, get 58 1", {"properties": {"ttl_ms": 50}}, None),
@@ -119,8 +119,8 @@ async def test_a_session_never_goes_back(story, law):
     ],
 )
 @in_virtual_time
-async def test_properties_and_faults_excuse_only_what_they_explain(story, options, law):
-    assert await judged(story, **options) == {law} - {None}
+async def test_properties_and_faults_excuse_only_what_they_explain(history, options, law):
+    assert await check_history(history, **options) == {law} - {None}
 
 
 class EmptySession:
