@@ -192,7 +192,7 @@ def test_twins_link_alike_when_the_table_moves_to_the_heap(count: int) -> None:
 
 
 @TWINS
-def test_a_batch_is_appended_to_only_before_linking_and_read_only_after(twin: Any) -> None:
+def test_appends_are_refused_after_link_and_queries_before_it(twin: Any) -> None:
     """The order of its operations is computed once."""
     batch = filled(twin, [Operation(b"a")], link=False)
     for use in (lambda: batch.set(0), batch.buckets, batch.drop_sets, lambda: batch.pick(b"")):

@@ -78,7 +78,9 @@ def put(payload: bytes, key: int = 0) -> dict[str, Any]:
     return {"key": key, "payload": payload, "ttl_ms": -1}
 
 
-def batch_of(twin: Any, operations: list[dict[str, Any]], floors: tuple[int, ...] = (0, 0, 0)) -> Any:
+def batch_of(
+    twin: Any, operations: list[dict[str, Any]], flush_timestamps: tuple[int, ...] = (0, 0, 0)
+) -> Any:
     """A linked batch. Each key number has its own bucket."""
     batch = batch_class(twin)()
     for operation in operations:
@@ -90,7 +92,7 @@ def batch_of(twin: Any, operations: list[dict[str, Any]], floors: tuple[int, ...
     batch.digests[: 16 * len(keys)] = digests_of(keys)
     batch.link()
     for i, key in enumerate(keys):
-        batch.set_bucket(i, i + 1, key, floors[key])
+        batch.set_bucket(i, i + 1, key, flush_timestamps[key])
     return batch
 
 
@@ -113,13 +115,13 @@ def applied(
     st.integers(0, 4),
 )
 def test_a_batch_equals_one_operation_after_another(
-    operations, held, floors, actor, timestamp_first, timestamp_limit, now_ms
+    operations, held, flush_timestamps, actor, timestamp_first, timestamp_limit, now_ms
 ):
     """Within a batch, operations on one key take effect in arrival order, as if each had come alone."""
     keys = [operation["key"] for operation in operations]
     seen = []
     for twin in (reference, native):
-        batch = batch_of(twin, operations, floors)
+        batch = batch_of(twin, operations, flush_timestamps)
         last = twin.apply(batch, read_for(keys, held), actor, timestamp_first, timestamp_limit, now_ms)
         seen.append((last, shown(batch)))
     assert seen[0] == seen[1]
@@ -136,11 +138,11 @@ def test_a_batch_equals_one_operation_after_another(
         expected, new_set = columns.AGAIN, b""
         assert prints[0][i] == versions.fingerprint(digest, known or b"")
         if known is not None and payload is None and not refused[key]:
-            value = versions.newest(known, floors[key], now_ms)
+            value = versions.newest(known, flush_timestamps[key], now_ms)
             expected = columns.NOTHING if value is None else columns.OK
             assert values[i] == (b"" if value is None else value.payload)
         elif known is not None and payload is not None and not refused[key]:
-            newest = max(versions.timestamp_max(known), floors[key])
+            newest = max(versions.timestamp_max(known), flush_timestamps[key])
             is_replaced = any(
                 operation["key"] == key and operation["payload"] is not None
                 for operation in operations[i + 1 :]

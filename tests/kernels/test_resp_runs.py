@@ -217,7 +217,7 @@ def test_replies_of_any_length_are_whole(twin: Any, size: int, pairs: Pairs) -> 
 
 @TWINS
 def test_bad_answers_are_refused_before_anything_is_sent(twin: Any, pairs: Pairs) -> None:
-    """If the last lane cannot be answered, the first ones have not been answered either." """
+    """If the last lane cannot be answered, the first ones have not been answered either."""
     lanes = lanes_of(twin, 3, pairs)
     runs = runs_of(twin, lanes, [1, 2, 3])
     good = writes(twin, 3)

@@ -55,17 +55,24 @@ def both(*drawn: list[tuple[Any, int, int]]) -> list[list[Any]]:
 def test_twins_agree(left: Any, right: Any, actor: Any, now_ms: int, pairs_max: int) -> None:
     """Every operation, on clocks whose actors half overlap."""
     calls: list[Callable[[Any, Any], Any]] = [
-        lambda one, two: one.merge(two),
-        lambda one, two: one.compare(two),
-        lambda one, two: one.descends(two),
-        lambda one, two: (one == two, one != two, one <= two, one < two, one >= two, one > two),
-        lambda one, two: one.increment(actor, now_ms),
-        lambda one, two: one.counter(actor),
-        lambda one, two: actor in one,
-        lambda one, two: one.truncate(pairs_max),
-        lambda one, two: (list(one), one.items(), len(one), repr(one)),
-        lambda one, two: one.encode(),
-        lambda one, two: type(one).decode(one.encode()),
+        lambda first, second: first.merge(second),
+        lambda first, second: first.compare(second),
+        lambda first, second: first.descends(second),
+        lambda first, second: (
+            first == second,
+            first != second,
+            first <= second,
+            first < second,
+            first >= second,
+            first > second,
+        ),
+        lambda first, second: first.increment(actor, now_ms),
+        lambda first, second: first.counter(actor),
+        lambda first, second: actor in first,
+        lambda first, second: first.truncate(pairs_max),
+        lambda first, second: (list(first), first.items(), len(first), repr(first)),
+        lambda first, second: first.encode(),
+        lambda first, second: type(first).decode(first.encode()),
     ]
     for call in calls:
         results = [outcome(lambda call=call, twin=twin: call(*twin)) for twin in both(left, right)]
@@ -74,9 +81,9 @@ def test_twins_agree(left: Any, right: Any, actor: Any, now_ms: int, pairs_max: 
 
 @settings(max_examples=60)
 @given(pairs, pairs, pairs)
-def test_merge_is_a_join(one: Any, two: Any, third_clock: Any) -> None:
+def test_merge_is_a_join(first: Any, second: Any, third: Any) -> None:
     """Merge is commutative, associative and idempotent, including the times. It is the least upper bound."""
-    a, b, c = both(one, two, third_clock)[0]
+    a, b, c = both(first, second, third)[0]
     merged = a.merge(b)
     assert merged.pairs() == b.merge(a).pairs()
     assert a.merge(b).merge(c).pairs() == a.merge(b.merge(c)).pairs()
@@ -91,18 +98,18 @@ def test_merge_is_a_join(one: Any, two: Any, third_clock: Any) -> None:
 @given(pairs, pairs)
 def test_compare_is_the_order_of_every_counter(left: Any, right: Any) -> None:
     """A <= B on every node makes A an ancestor (Dynamo 4.4)."""
-    one, two = both(left, right)[0]
+    first, second = both(left, right)[0]
     names = {actor for actor, _, _ in left + right}
-    below = all(one.counter(name) <= two.counter(name) for name in names)
-    above = all(one.counter(name) >= two.counter(name) for name in names)
+    below = all(first.counter(name) <= second.counter(name) for name in names)
+    above = all(first.counter(name) >= second.counter(name) for name in names)
     expected = {
         (True, True): "equal",
         (True, False): "before",
         (False, True): "after",
         (False, False): "concurrent",
     }[below, above]
-    assert one.compare(two) == expected
-    assert (one == two) == (expected == "equal")
+    assert first.compare(second) == expected
+    assert (first == second) == (expected == "equal")
 
 
 @TWINS

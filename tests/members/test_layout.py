@@ -94,7 +94,7 @@ def test_non_canonical_encoding_of_a_layout_is_refused() -> None:
         Layout.decode(msgspec.msgpack.encode([2, *fields[1:]]))
 
 
-def make(**facts: object) -> Layout:
+def make(**arguments: object) -> Layout:
     usual = {
         "version": 1,
         "partitions": 2,
@@ -102,7 +102,7 @@ def make(**facts: object) -> Layout:
         "nodes": (LayoutNode(A), LayoutNode(B)),
         "assignment": np.array([[0, 1], [1, 0]], np.uint16),
     }
-    return Layout(**{**usual, **facts})
+    return Layout(**{**usual, **arguments})
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def member(number: int) -> Member:
 
 
 class SystemTable(dict[str, bytes]):
-    """The engine's system values. ``written`` has the names stored since the last ``take_written``."""
+    """The engine's system values. ``written`` has the names stored since the last call of ``look``."""
 
     def __init__(self) -> None:
         self.written: list[str] = []

@@ -17,34 +17,34 @@ KEYS = [b"key%d" % number for number in range(12)]
 SETS = [b"SET %b late" % key for key in KEYS]
 
 
-async def ask(one, name, command):
+async def ask(cluster, name, command):
     """Return the last word of a reply."""
-    return (await one.connect(name).call(*command.split())).split()[-1]
+    return (await cluster.connect(name).call(*command.split())).split()[-1]
 
 
-async def write_alone(one, commands):
-    await one.isolate("n1")
-    await one.pass_s(2)
-    client = one.connect("n1")
+async def write_alone(cluster, commands):
+    await cluster.isolate("n1")
+    await cluster.pass_s(2)
+    client = cluster.connect("n1")
     assert await client.call(*b"SADIK.QUORUM r 1 w 1".split()) == b"+OK\r\n"
     for command in commands:
         assert not (await client.call(*command.split())).startswith(b"-")
 
 
-async def convert(one, **properties):
-    await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(**properties))
+async def convert(cluster, **properties):
+    await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(**properties))
 
 
-async def bring_back(one):
-    if "n1" not in one.lives:
-        await one.restart("n1", agreed=False)
-    await one.heal()
-    await one.pass_s(5)
-    assert one.no_hints()
+async def bring_back(cluster):
+    if "n1" not in cluster.lives:
+        await cluster.restart("n1", agreed=False)
+    await cluster.heal()
+    await cluster.pass_s(5)
+    assert cluster.no_hints()
 
 
-def late_buckets(one):
-    return [name for name in one.node("n2").buckets.names() if name.startswith(b"sadik.spare.")]
+def late_buckets(cluster):
+    return [name for name in cluster.node("n2").buckets.names() if name.startswith(b"sadik.spare.")]
 
 
 @pytest.mark.parametrize(

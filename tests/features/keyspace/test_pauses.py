@@ -25,8 +25,8 @@ def three_sites():
     )
 
 
-def paused(one):
-    return [name for name in one.lives if BUCKET in one.node(name).buckets.paused]
+def paused(cluster):
+    return [name for name in cluster.lives if BUCKET in cluster.node(name).buckets.paused]
 
 
 @in_virtual_time
@@ -74,29 +74,29 @@ async def test_the_pause_of_a_conversion_stops_restores_and_delays_reads():
 
 @in_virtual_time
 async def test_a_hand_over_repairs_first_and_resumes_with_the_new_properties():
-    async with three_sites() as one:
-        node = one.node("n1")
-        await node.pauses.sync_metadata(BUCKET, one.names)
-        await one.repair()
-        one.node("n2").store.merge_items([item_of(1, version(b"v"))])
+    async with three_sites() as cluster:
+        node = cluster.node("n1")
+        await node.pauses.sync_metadata(BUCKET, cluster.names)
+        await cluster.repair()
+        cluster.node("n2").store.merge_items([item_of(1, version(b"v"))])
         async with node.pauses.pause_and_replicate(PauseRequest(BUCKET, unpaused=("n3",)), ["n1"]):
-            assert (paused(one), one.values("n1", b"1")) == (["n1", "n2"], [b"v"])
+            assert (paused(cluster), cluster.values("n1", b"1")) == (["n1", "n2"], [b"v"])
             node.buckets.set_properties(BUCKET, BucketProperties(lww=True))
-        assert paused(one) == []
-        assert all(one.node(name).buckets.get(BUCKET).lww for name in one.names)
+        assert paused(cluster) == []
+        assert all(cluster.node(name).buckets.get(BUCKET).lww for name in cluster.names)
 
 
 @pytest.mark.parametrize("reason", ["writes to replicate", "anti-entropy"])
 @in_virtual_time
 async def test_a_failed_hand_over_names_the_node_and_leaves_nothing_paused(reason):
-    async with three_sites() as one:
-        late = one.node("n2")
+    async with three_sites() as cluster:
+        late = cluster.node("n2")
         late.anti_entropy.compare_with_live = AsyncMock(return_value=reason != "anti-entropy")
         await late.handoff.stop()
         late.hints.add_sets("n3", [item_of(1, version(b"v"))])
         between_attempts = []
-        one.loop.call_later(0.5, lambda: between_attempts.extend(paused(one)))
+        cluster.loop.call_later(0.5, lambda: between_attempts.extend(paused(cluster)))
         with pytest.raises(Unavailable, match=f"node n2 .*{reason}"):
-            async with one.node("n1").pauses.pause_and_replicate(PauseRequest(BUCKET), ["n2"]):
+            async with cluster.node("n1").pauses.pause_and_replicate(PauseRequest(BUCKET), ["n2"]):
                 pytest.fail("the block has run")
-        assert paused(one) == between_attempts == []
+        assert paused(cluster) == between_attempts == []
