@@ -1,4 +1,4 @@
-"""Counts messages and round trips between nodes, and lets forwarded commands and commits fail."""
+"""Counts messages and round trips between nodes, and injects failures into forwarded commands and commits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SETUP = """
 
 
 def counted(cluster: Cluster) -> Counter[int]:
-    """Messages that all nodes send from now on, by kind."""
+    """Return a live count, by kind, of the messages that all nodes send from now on."""
     found: Counter[int] = Counter()
     for name in cluster.names:
         peers = cluster.node(name).peers
@@ -45,17 +45,17 @@ def counted(cluster: Cluster) -> Counter[int]:
 
 
 async def served(cluster: Cluster) -> dict[str, NodeClient]:
-    """A client of each node, once all nodes serve commands."""
+    """Return a client for each node, by name."""
     return {name: cluster.connect(name) for name in cluster.names}
 
 
 def full_disk(*arguments: object) -> int:
-    """Takes the place of an engine's ``write_batch``."""
+    """A replacement for an engine's ``write_batch``."""
     raise StorageFull("the disk is full")
 
 
 def fill_disk_after_one_commit(node: FullNode) -> None:
-    """A node stores one more transaction, and refuses the later ones."""
+    """Make a node store one more transaction, and refuse all later ones."""
     store: Any = node.store
     original = store.commit_batch
 
@@ -67,7 +67,7 @@ def fill_disk_after_one_commit(node: FullNode) -> None:
 
 
 def spoil(cluster: Cluster, name: str, digest: bytes) -> None:
-    """Neither batches nor transactions can read a record of a node, until it is written again."""
+    """Make a node's record unreadable for both batches and transactions, until it is written again."""
     engine: Any = cluster.engines[name]
     get = engine.get
 
@@ -81,7 +81,7 @@ def spoil(cluster: Cluster, name: str, digest: bytes) -> None:
 
 
 class Sent(NamedTuple):
-    """A command that has left for another node."""
+    """A command that was forwarded to another node."""
 
     node: str
     bucket: bytes
@@ -91,19 +91,19 @@ class Sent(NamedTuple):
 
 
 class Forwarded:
-    """Watches the commands that a node forwards.
+    """Intercepts the commands that a node forwards.
 
     Attributes:
-        sent: The commands, in their order.
-        instead: By node, the reply to each command or the failure of each message. That node gets nothing.
-        gate: While set, messages wait for it before they leave.
+        sent: The commands, in order.
+        instead: By node, a reply for each command or an error for each message. That node receives nothing.
+        gate: If not None, messages wait for this event before they are sent.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.sent: list[Sent] = []
         self.instead: dict[str, Reply | Exception] = {}
         self.gate: asyncio.Event | None = None
-        # The compiled forwarder takes no attributes, so this object stands in for it.
+        # The compiled forwarder cannot be patched, so this object replaces it and delegates to it.
         cluster.server(name)
         node: Any = cluster.node(name)
         self._forwarder, node.forwarder = node.forwarder, self
@@ -141,7 +141,7 @@ class Forwarded:
 
 
 def answer_by(work: Awaitable[bytes], answer: Answer) -> None:
-    """End a call with the result of a task, or with its error."""
+    """Complete a call with the result or the error of a task."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda _: task.cancelled() or answer(task.exception() or task.result()))
 
@@ -151,7 +151,7 @@ def cases_in(text: str) -> list[str]:
 
 
 def slow_links(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From now on all bytes between nodes take half a round trip."""
+    """From now on, delay all bytes between nodes by half a round trip."""
     write, loop = PeerConnection.write, asyncio.get_running_loop()
     monkeypatch.setattr(
         PeerConnection,
@@ -161,7 +161,7 @@ def slow_links(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def round_trips(nodes: Nodes, caller: Caller, way: str, case: str, prefix: str) -> int | str:
-    """The count for some commands, or their replies if one is an error."""
+    """Return the number of round trips that some commands take, or their replies if one is an error."""
     commands = [part.replace("$", prefix).split() for part in case.split(";")]
     keys = list(dict.fromkeys(word for words in commands for word in words if word.startswith(prefix)))
     begun_s = nodes.loop.time()

@@ -1,4 +1,4 @@
-"""Whole nodes in virtual time as clients meet them: default settings, database 0, and nothing but bytes."""
+"""Full nodes in virtual time, as clients see them: default settings, database 0, and only RESP bytes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.node.cluster import BUCKET, Cluster
 
 BUCKETS = ("plain", "exact")
 WAYS = ("alone", "pipeline", "multi", "eval")
-"""How some commands of one client reach their node."""
+"""The ways in which a client can send a group of commands to its node."""
 
 SCRIPT = """
 local replies, at = {}, 1
@@ -29,7 +29,7 @@ while at <= #ARGV do
 end
 return replies
 """
-"""Calls the commands in ARGV, each of which begins with the number of its words."""
+"""Calls the commands in ARGV, each of which is preceded by its number of words."""
 
 _STEP_S = 0.0002
 _PIECE_BYTES = 64 * 1024
@@ -59,33 +59,35 @@ class Error:
 OK, QUEUED = Status("OK"), Status("QUEUED")
 
 
-def parse(data: bytes | bytearray, at: int = 0) -> tuple[Any, int]:
-    """The reply or push at a place, with texts as ``str`` and both kinds of null as None; and its end.
+def parse(data: bytes | bytearray, offset: int = 0) -> tuple[Any, int]:
+    """Parse the reply or push at an offset, and return it with its end offset.
+
+    Strings become ``str``, and both kinds of null become None.
 
     Raises:
-        EOFError: The reply is not whole yet.
+        EOFError: The reply is incomplete.
     """
-    end = data.find(b"\r\n", at)
+    end = data.find(b"\r\n", offset)
     if end < 0:
         raise EOFError
-    kind, text, at = chr(data[at]), data[at + 1 : end].decode("latin-1"), end + 2
+    kind, text, offset = chr(data[offset]), data[offset + 1 : end].decode("latin-1"), end + 2
     if kind in "+-":
-        return Status(text) if kind == "+" else Error(text), at
+        return Status(text) if kind == "+" else Error(text), offset
     number = -1 if kind == "_" else int(text)
     if kind == ":":
-        return number, at
+        return number, offset
     if number < 0:
-        return None, at
+        return None, offset
     if kind == "$":
-        if len(data) < at + number + 2:
+        if len(data) < offset + number + 2:
             raise EOFError
-        return data[at : at + number].decode("latin-1"), at + number + 2
+        return data[offset : offset + number].decode("latin-1"), offset + number + 2
     assert kind in "*>~%", kind
     items = []
     for _ in range(2 * number if kind == "%" else number):
-        item, at = parse(data, at)
+        item, offset = parse(data, offset)
         items.append(item)
-    return items, at
+    return items, offset
 
 
 def wrapped(way: str, commands: Sequence[Words], keys: Sequence[str]) -> list[Words]:
@@ -99,7 +101,7 @@ def wrapped(way: str, commands: Sequence[Words], keys: Sequence[str]) -> list[Wo
 
 
 def unwrapped(way: str, replies: list[Any], count: int) -> list[Any]:
-    """A reply for each of ``count`` commands. If they were refused as a whole, each gets all that came."""
+    """Return a reply for each of ``count`` commands. If all were refused together, each gets that error."""
     if way not in ("multi", "eval"):
         return replies
     *before, last = replies
@@ -120,7 +122,7 @@ def check_done_or_refused(replies: list[Any], total: str | None, count: int) -> 
 
 
 class Caller:
-    """One connection, which gives its replies as values."""
+    """One connection, which returns its replies as Python values."""
 
     def __init__(self, nodes: Nodes, name: str) -> None:
         self._client = nodes.connect(name)
@@ -130,23 +132,23 @@ class Caller:
     async def send(self, *requests: Words) -> None:
         """Write requests as a socket does: in pieces, and only while the node reads."""
         data = b"".join(command(*encode_words(words)) for words in requests)
-        for at in range(0, len(data), _PIECE_BYTES):
+        for offset in range(0, len(data), _PIECE_BYTES):
             await self._nodes.wait_until(lambda: self._client.transport.reading, "the node reads")
-            self._client.send(data[at : at + _PIECE_BYTES])
+            self._client.send(data[offset : offset + _PIECE_BYTES])
 
     def arrived(self) -> list[Any]:
-        """The replies that have come and were not taken yet."""
-        received, at = self._client.transport.received, 0
+        """Return the replies that have arrived and were not taken yet."""
+        received, offset = self._client.transport.received, 0
         try:
             while True:
-                reply, at = parse(received, at)
+                reply, offset = parse(received, offset)
                 self._replies.append(reply)
         except EOFError:
-            del received[:at]
+            del received[:offset]
         return self._replies
 
     async def take(self, count: int = 1, within_s: float = 20) -> list[Any]:
-        """The next replies. An error stands for each that does not come in time."""
+        """Return the next replies, with an ``Error`` for each that does not arrive in time."""
         loop = self._nodes.loop
         begun = loop.time()
         while len(self.arrived()) < count:
@@ -157,7 +159,7 @@ class Caller:
         return taken + [Error(f"no reply within {within_s} s")] * (count - len(taken))
 
     async def drain(self, after_s: float = 0.02) -> list[Any]:
-        """All replies and messages that have come after some time."""
+        """Wait for some time, and return all replies and messages that have arrived."""
         await self._nodes.pass_s(after_s)
         return await self.take(len(self.arrived()))
 
@@ -169,7 +171,7 @@ class Caller:
         return (await self.pipeline([words]))[0]
 
     async def run(self, way: str, commands: Sequence[Words], keys: Sequence[str] = ()) -> list[Any]:
-        """Send commands in one of the ``WAYS``; the reply to each. A script declares ``keys``."""
+        """Send commands in one of the ``WAYS``, and return the reply to each. A script declares ``keys``."""
         if way == "alone":
             return [await self(*words) for words in commands]
         return unwrapped(way, await self.pipeline(wrapped(way, commands, keys)), len(commands))
@@ -179,8 +181,9 @@ class Caller:
 
 
 class Nodes(Cluster):
-    """A cluster as ``sadik-node`` founds it. Only the comparison of replicas is off, so that a node which is
-    behind stays so until a command repairs it.
+    """A cluster with the defaults of ``sadik-node``, except that anti-entropy is off.
+
+    A stale node therefore stays stale until a command repairs it.
     """
 
     def __init__(self, count: int, bucket: str, seed: int = 1, **options: Any) -> None:
@@ -200,7 +203,7 @@ class Nodes(Cluster):
         return Caller(self, name)
 
     async def pass_messages(self) -> None:
-        """Let the nodes exchange messages to subscribers, as node processes do from their start on."""
+        """Connect pub/sub between the nodes, as real node processes do at startup."""
         for name in self.names:
             self.server(name).pubsub.connect(self.node(name).peers)
         for name in self.names[1:]:
@@ -228,20 +231,21 @@ class Nodes(Cluster):
             await self.pass_s(_TAKEOVER_S)
 
     async def heal_behind(self, name: str) -> None:
-        """Let a node that was cut off come back without the writes that it has missed.
+        """Reconnect a node that was cut off, without the writes that it has missed.
 
-        In a plain bucket its hints are lost. An exact bucket has none, and the node is still catching up.
+        In an eventually consistent bucket its hints are lost. A strongly consistent bucket has no hints, and
+        the node is still catching up.
         """
         if self.is_strong:
             await self.heal()
             return
-        listen = self.deafen(name)
+        resume_storing = self.deafen(name)
         await self.heal()
         await self.wait_until(self.no_hints, "all hints are gone", within_s=60)
-        listen()
+        resume_storing()
 
     async def rest(self) -> None:
-        """Wait until all nodes are up and have their usual work."""
+        """Restart and reconnect all nodes, and wait until the cluster has settled."""
         for name in self.names:
             if name not in self.lives:
                 await self.restart(name, agreed=False)
@@ -253,7 +257,7 @@ class Nodes(Cluster):
 
 @asynccontextmanager
 async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes]:
-    """Nodes whose database 0 is one of the ``BUCKETS``."""
+    """Run nodes whose database 0 is one of the ``BUCKETS``."""
     async with Nodes(count, bucket, seed) as nodes:
         if nodes.is_strong:
             reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"consistent": true}')
@@ -263,12 +267,12 @@ async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes
 
 
 async def done(caller: Caller, commands: Sequence[Words]) -> list[Any]:
-    """The replies to some commands, of which none has failed."""
+    """Run some commands, check that none has failed, and return their replies."""
     replies = await caller.pipeline(commands)
     assert [reply for reply in replies if isinstance(reply, Error)] == []
     return replies
 
 
-def slow_link(nodes: Nodes, one: str, other: str, seconds: float) -> None:
-    for ends in ((one, other), (other, one)):
+def slow_link(nodes: Nodes, first: str, second: str, seconds: float) -> None:
+    for ends in ((first, second), (second, first)):
         nodes.network.path(*ends).draw_s = lambda: seconds

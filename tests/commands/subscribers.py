@@ -8,7 +8,7 @@ SETTING = "notify-keyspace-events"
 
 
 async def subscriber(nodes: Nodes, letters: str) -> Caller:
-    """Switch events on through the first node, and listen at the last one."""
+    """Enable events through the first node, and subscribe at the last one."""
     await nodes.pass_messages()
     assert await nodes.caller("n1")("CONFIG", "SET", SETTING, letters) == OK
     listener = nodes.caller(nodes.names[-1])

@@ -1,4 +1,4 @@
-"""Reads and pops of whole collections that come together: each client gets what it would get alone."""
+"""Batched reads and pops of whole collections: each client gets the reply that it would get alone."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def fill(cluster: Cluster) -> None:
     await client.call(b"ZADD", b"z", *(word for name in MEMBERS for word in (name, name)))
 
 
-def test_commands_of_all_clients_share_their_questions() -> None:
+def test_reads_of_all_clients_share_their_replica_requests() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             clients = [cluster.connect("n1") for _ in range(5)]
@@ -58,7 +58,7 @@ def test_reads_see_the_writes_before_them() -> None:
 
 
 def test_each_command_gets_its_own_error() -> None:
-    """Of its arguments first, as alone; the others are answered."""
+    """As for a single command, argument errors come first. The other commands are still answered."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -77,7 +77,7 @@ def test_each_command_gets_its_own_error() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_long_replies_of_a_pipeline_are_whole_and_in_order(nodes: int) -> None:
+def test_long_replies_of_a_pipeline_are_complete_and_in_order(nodes: int) -> None:
     async def scenario() -> None:
         async with Cluster(nodes) as cluster:
             client, value = cluster.connect("n1"), bytes(700_000)
@@ -92,8 +92,8 @@ def test_long_replies_of_a_pipeline_are_whole_and_in_order(nodes: int) -> None:
     run(scenario())
 
 
-def test_others_have_their_turn_between_slow_commands() -> None:
-    """And what they write shows."""
+def test_other_clients_run_between_slow_commands() -> None:
+    """Their writes are visible to the later commands of the pipeline."""
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
@@ -111,13 +111,13 @@ def test_others_have_their_turn_between_slow_commands() -> None:
     run(scenario())
 
 
-def test_a_node_without_the_collection_has_another_one_read_it() -> None:
+def test_node_without_the_collection_forwards_the_reads_in_one_message() -> None:
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             holders = cluster.preference(b"z")[:3]
-            asked = next(name for name in cluster.names if name not in holders)
-            client = cluster.connect(asked)
-            await cluster.connect(asked).call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
+            non_replica = next(name for name in cluster.names if name not in holders)
+            client = cluster.connect(non_replica)
+            await cluster.connect(non_replica).call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
             await served(cluster)
             found = counted(cluster)
             client.send(command(b"ZRANGE", b"z", b"0", b"-1") * 30)
@@ -129,13 +129,13 @@ def test_a_node_without_the_collection_has_another_one_read_it() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_no_two_clients_get_the_same_element(seed: int) -> None:
-    """Of all nodes at a time; those for whom none is left are told so."""
+    """Clients of all nodes pop concurrently. Those for which no element is left get an empty reply."""
 
     async def scenario() -> None:
         rng = random.Random(seed)
-        async with Cluster(3) as one:
-            await fill(one)
-            clients = [one.connect(rng.choice(one.names)) for _ in range(8)]
+        async with Cluster(3) as cluster:
+            await fill(cluster)
+            clients = [cluster.connect(rng.choice(cluster.names)) for _ in range(8)]
             for key, pop in (b"s", b"SPOP"), (b"z", b"ZPOPMIN"):
                 counts = [rng.randint(1, 30) for _ in clients]
                 before = [len(client.replies()) for client in clients]
@@ -144,17 +144,17 @@ def test_no_two_clients_get_the_same_element(seed: int) -> None:
                 popped = []
                 for client, first, count in zip(clients, before, counts, strict=True):
                     popped += [decode(reply) for reply in (await client.wait(first + count))[first:]]
-                found = [one[0] if isinstance(one, list) else one for one in popped if one]
+                found = [reply[0] if isinstance(reply, list) else reply for reply in popped if reply]
                 assert len(popped) == sum(counts)
                 assert len(found) == min(sum(counts), len(MEMBERS)) == len(set(found))
-                left = await one.connect("n2").call(b"SCARD" if key == b"s" else b"ZCARD", key)
+                left = await cluster.connect("n2").call(b"SCARD" if key == b"s" else b"ZCARD", key)
                 assert decode(left) == len(MEMBERS) - len(found)
 
     run(scenario())
 
 
 def test_replies_are_those_of_single_pops() -> None:
-    """In both protocols, in order, and beside commands of other kinds."""
+    """This holds in RESP2 and RESP3, in order, and mixed with other commands."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -166,14 +166,14 @@ def test_replies_are_those_of_single_pops() -> None:
                     command(b"ZPOPMIN", b"z") * 2 + command(b"ZPOPMAX", b"z") + command(b"ZCARD", b"z")
                 )
                 client.send(command(b"SPOP", b"none") + command(b"ZPOPMIN", b"none") + command(b"SPOP", b"z"))
-            two, three = await old.wait(7), (await new.wait(8))[1:]
-            assert (two[4:6], three[4:6]) == ([b"$-1\r\n", b"*0\r\n"], [b"_\r\n", b"*0\r\n"])
-            assert two[6] == three[6]
-            assert two[6].startswith(b"-WRONGTYPE")
-            names = [next(texts_of(reply)) for reply in (*two[:3], *three[:3])]
+            resp2, resp3 = await old.wait(7), (await new.wait(8))[1:]
+            assert (resp2[4:6], resp3[4:6]) == ([b"$-1\r\n", b"*0\r\n"], [b"_\r\n", b"*0\r\n"])
+            assert resp2[6] == resp3[6]
+            assert resp2[6].startswith(b"-WRONGTYPE")
+            names = [next(texts_of(reply)) for reply in (*resp2[:3], *resp3[:3])]
             assert sorted(names) == [*MEMBERS[:4], *MEMBERS[-2:]]
-            assert two[0] == b"*2\r\n$3\r\n%b\r\n$1\r\n%d\r\n" % (names[0], int(names[0]))
-            assert three[0] == b"*2\r\n$3\r\n%b\r\n,%d\r\n" % (names[3], int(names[3]))
+            assert resp2[0] == b"*2\r\n$3\r\n%b\r\n$1\r\n%d\r\n" % (names[0], int(names[0]))
+            assert resp3[0] == b"*2\r\n$3\r\n%b\r\n,%d\r\n" % (names[3], int(names[3]))
 
     run(scenario())
 
@@ -195,7 +195,7 @@ def test_pops_of_a_turn_are_one_commit() -> None:
     run(scenario())
 
 
-def test_who_cannot_reach_enough_nodes_is_told_for_each() -> None:
+def test_each_pop_is_refused_without_a_quorum() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster)

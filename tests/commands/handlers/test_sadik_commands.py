@@ -1,4 +1,4 @@
-"""SADIK.*: contexts, siblings, buckets by name, and where a key is."""
+"""The SADIK.* commands: contexts, siblings, named buckets, and the replicas of a key."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.api.resp_node import NIL, OK
 
 
 def test_put_with_the_context_of_a_read_replaces_what_it_saw(sadik: Harness) -> None:
-    """And nothing else: the write that came between stays as a sibling."""
+    """It replaces nothing else, so a concurrent write stays as a sibling."""
     sadik("SADIK.PUT", "k", "", "one")
     context, _ = decode(sadik("SADIK.GET", "k"))
     assert decode(sadik("SADIK.PUT", "k", context, "two")) not in (None, b"")
@@ -42,8 +42,8 @@ def test_a_deleted_key_has_a_context_and_an_unknown_one_has_none(sadik: Harness)
     assert (bool(context), found) == (True, [])
 
 
-def test_native_values_tell_stamp_and_expiry(sadik: Harness) -> None:
-    """Milliseconds both, -1 for never."""
+def test_sadik_get_returns_timestamp_and_expiry(sadik: Harness) -> None:
+    """Both are in milliseconds, and an expiry of -1 means never."""
     now_ms = sadik.clock.now_ms
     sadik("SADIK.PUT", "k", "", "v", "ttl_ms", 250)
     assert decode(sadik("SADIK.GET", "k", "R", 1, "pr", 1, "TIMEOUT_MS", 50))[1] == [

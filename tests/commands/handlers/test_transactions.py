@@ -1,4 +1,4 @@
-"""MULTI and EXEC: in order, each command for itself, or none where queueing failed."""
+"""MULTI and EXEC: commands run in order and fail individually, or none runs if queueing failed."""
 
 from __future__ import annotations
 
@@ -28,8 +28,10 @@ def test_errors_inside_a_batch_do_not_stop_it(sadik: Harness) -> None:
 @pytest.mark.parametrize(
     "command", [("NOSUCH",), ("GET",), ("MSETNX", "k"), ("XGROUP", "k"), ("CLIENT", "NOSUCH")]
 )
-def test_what_is_refused_while_queueing_aborts_the_batch(sadik: Harness, command: tuple[str, ...]) -> None:
-    """Half of a batch is not what its client meant; the connection goes on after it."""
+def test_command_refused_while_queueing_aborts_the_transaction(
+    sadik: Harness, command: tuple[str, ...]
+) -> None:
+    """The client never meant a partial transaction to run. The connection stays usable."""
     sadik("MULTI")
     sadik("SET", "k", "v")
     assert sadik(*command).startswith(b"-ERR ")
@@ -37,14 +39,14 @@ def test_what_is_refused_while_queueing_aborts_the_batch(sadik: Harness, command
     assert sadik("GET", "k") == NIL
 
 
-@pytest.mark.parametrize("asked", ["n1", "n2"])
+@pytest.mark.parametrize("entry_node", ["n1", "n2"])
 @pytest.mark.parametrize("watches", [False, True])
-def test_a_transaction_that_is_too_large_for_one_commit_runs_in_order(asked: str, watches: bool) -> None:
-    """Its values would overflow the queues to the replicas. The command behind it still sees all of it."""
+def test_a_transaction_that_is_too_large_for_one_commit_runs_in_order(entry_node: str, watches: bool) -> None:
+    """Its values would overflow the queues to the replicas. The next command still sees all of its writes."""
 
     async def scenario() -> None:
         async with Cluster(3, peers={"peer_queue_bytes_max": 16 << 20}) as cluster:
-            client, keys = (await served(cluster))[asked], cluster.keys_of(["n1"], 20)
+            client, keys = (await served(cluster))[entry_node], cluster.keys_of(["n1"], 20)
             cluster.node("n1").store.read_bytes_max = 2 << 20
             await (client.call(b"WATCH", keys[0]) if watches else client.call(b"PING"))
             writes = b"".join(command(b"SETRANGE", key, b"999999", b"x") for key in keys)
@@ -83,8 +85,8 @@ def engine_reads(monkeypatch, nodes):
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
-def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way):
-    """The values of all commands would fill the owner's memory, and keep it from its replicas for seconds."""
+def test_strongly_consistent_transaction_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way):
+    """Otherwise its values would fill the leader's memory, and cut it off from its replicas for seconds."""
     monkeypatch.setattr(entries, "ENTRY_BYTES_MAX", 100_000)
 
     async def scenario():
@@ -102,7 +104,7 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
 
 
 @pytest.mark.parametrize(("bucket", "way"), [("exact", "multi"), ("exact", "eval"), ("plain", "eval")])
-def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, way):
+def test_transaction_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, way):
     """A write loads the old value. MULTI and scripts keep it in memory, because they may undo the write."""
 
     async def scenario():
@@ -133,11 +135,11 @@ def test_mset_replaces_large_values_in_several_commits(bucket, way):
             coordinator = nodes.node("n1")
             replication = coordinator.replication_of(b"0")
 
-            def noted(transaction, *rest):
+            def recording_commit(transaction, *rest):
                 held.append(transaction.size)
                 return replication.commit(transaction, *rest)
 
-            replace_steps(coordinator, commit=noted)
+            replace_steps(coordinator, commit=recording_commit)
             assert await caller.run(way, [mset], keys) == [OK]
             assert 0 < max(held) < 150_000
             assert await caller("MGET", *keys) == ["v"] * 100

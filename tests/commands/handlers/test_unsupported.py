@@ -1,4 +1,4 @@
-"""Commands of Redis that are not there: refused with their reason."""
+"""Redis commands that Sadik does not support are refused with a reason."""
 
 from __future__ import annotations
 
@@ -31,22 +31,23 @@ from tests.api.resp_harness import Harness, Redis, decode
         (("DEBUG", "SLEEP", 1), "DEBUG is not supported: there are no debugging commands"),
     ],
 )
-def test_what_redis_has_and_sadik_has_not_is_refused_with_its_reason(
+def test_unsupported_command_is_refused_with_its_reason(
     sadik: Harness, command: tuple[str | int, ...], reply: str
 ) -> None:
-    """Always -ERR, and the connection stays: other answers make clients retry, load scripts or give up."""
+    """Always -ERR, and the connection stays open. Other replies make clients retry, load scripts or give
+    up."""
     assert sadik(*command) == f"-ERR {reply}\r\n".encode()
     assert sadik("PING") == b"+PONG\r\n"
 
 
-def test_no_command_is_both_there_and_refused() -> None:
-    """A name that is added to the table must leave the refusals."""
+def test_no_command_is_both_implemented_and_refused() -> None:
+    """A command that is added to the table must be removed from the refusals."""
     rows = [row for command in table.COMMANDS.values() for row in (command, *command.subcommands)]
     assert [row.name for row in rows if unsupported.refusal(row.name.encode().split(b"|")[:2])] == []
 
 
 def reasons_in_the_manual() -> dict[str, str]:
-    """By the name that COMMAND LIST has for a command, the reason in docs/redis.md."""
+    """Return the reasons in docs/redis.md, keyed by each command's name in COMMAND LIST."""
     page = (Path(__file__).parents[3] / "docs" / "redis.md").read_text()
     section = page.partition("\n## Commands that are refused\n")[2].partition("\n#")[0]
     return {
@@ -57,7 +58,9 @@ def reasons_in_the_manual() -> dict[str, str]:
     }
 
 
-def test_each_command_of_redis_is_there_or_has_its_reason(sadik: Harness, redis_7_2: Redis) -> None:
+def test_each_redis_command_is_implemented_or_has_a_documented_reason(
+    sadik: Harness, redis_7_2: Redis
+) -> None:
     theirs = {name.decode() for name in decode(redis_7_2("COMMAND", "LIST"))}
     missing = theirs - {row.name for row in with_subcommands(table.COMMANDS)}
     manual = reasons_in_the_manual()

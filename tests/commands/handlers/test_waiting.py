@@ -1,4 +1,4 @@
-"""Clients that wait for an element are served in their order, and cost nothing meanwhile."""
+"""Blocked clients are served in order of arrival, and cause no traffic while they wait."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_every_write_of_an_element_ends_the_wait(line, writes, reply):
     run(scenario())
 
 
-def test_a_client_that_has_gone_takes_no_element():
+def test_disconnected_client_takes_no_element():
     async def scenario():
         async with Cluster(3) as cluster:
             other = (await served(cluster))["n2"]
@@ -93,7 +93,7 @@ def test_a_client_that_has_gone_takes_no_element():
 
 
 @pytest.mark.parametrize("line", ["blpop q 0", "brpop q 0", "blmpop 0 1 q left count 2"])
-def test_elements_go_back_if_the_client_is_lost_during_its_first_pop(line):
+def test_elements_are_put_back_if_the_client_disconnects_during_its_first_pop(line):
     async def scenario():
         async with Cluster(3) as cluster:
             other = (await served(cluster))["n2"]
@@ -110,7 +110,7 @@ def test_elements_go_back_if_the_client_is_lost_during_its_first_pop(line):
     run(scenario())
 
 
-def test_a_wait_is_in_no_slow_log():
+def test_blocking_time_does_not_count_for_the_slow_log():
     async def scenario():
         async with Cluster(1) as cluster:
             client = cluster.connect("n1")

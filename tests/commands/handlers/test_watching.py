@@ -77,7 +77,7 @@ def test_clients_at_all_nodes_lose_no_increment_that_they_make_by_get_and_set():
 
 
 @pytest.mark.parametrize("entry", ["n2", "n3"])
-def test_exec_is_one_step_at_a_node_that_has_started_while_a_member_is_down(entry):
+def test_exec_is_atomic_at_a_node_that_has_started_while_a_member_is_down(entry):
     async def scenario():
         async with serving(4, "plain") as nodes:
             await nodes.kill("n1")

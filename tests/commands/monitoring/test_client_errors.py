@@ -1,4 +1,4 @@
-"""The count of errors is what clients have got: each error once, at the client's node, by its code."""
+"""The error counters match what clients received: each error once, by code, at the client's node."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def counter_of(nodes: Nodes, name: str) -> ClientErrors:
 
 def codes_in(reply: Any) -> list[str]:
     if isinstance(reply, list):
-        return [code for one in reply for code in codes_in(one)]
+        return [code for element in reply for code in codes_in(element)]
     return [reply.text.partition(" ")[0]] if isinstance(reply, Error) else []
 
 
@@ -50,7 +50,7 @@ async def work(nodes: Nodes, way: str, rng: random.Random, got: Counter[str]) ->
         chosen = rng.choices(COMMANDS, k=1 if way == "alone" else 3)
         commands = [[name, key, *rest] for name, *rest in chosen]
         if way == "eval":
-            # An error that a script gets is no error of its client, unless the script passes it on.
+            # An error inside a script counts for the client only if the script returns it.
             requests = [
                 ["EVAL", "redis.pcall('NOSUCH') return redis.call(unpack(ARGV))", 1, key, *commands[0]]
             ]
@@ -70,13 +70,13 @@ async def work_by_http(nodes: Nodes, rng: random.Random, got: Counter[str]) -> N
             ]
         )
         headers = {"Content-Type": "application/json"} if body else None
-        answer = await ask(nodes, "n2", method, f"/v1/{route}/0/key{rng.randrange(8)}", headers, body)
-        if answer.status >= 400 and answer.status != 404:
-            got[answer.json()["code"]] += 1
+        response = await ask(nodes, "n2", method, f"/v1/{route}/0/key{rng.randrange(8)}", headers, body)
+        if response.status >= 400 and response.status != 404:
+            got[response.json()["code"]] += 1
         await ask(nodes, "n2", "GET", "/ready")
 
 
-def is_called(nodes: Nodes, name: str) -> bool:
+def has_call_in_flight(nodes: Nodes, name: str) -> bool:
     return Kind.CALLS in nodes.node("n2").peers.calls_to(name).values()
 
 
@@ -91,10 +91,10 @@ def test_each_error_is_counted_once_while_nodes_die(bucket: str) -> None:
                     *(work(nodes, way, rng, got) for way in WAYS * 2), work_by_http(nodes, rng, got)
                 )
                 await nodes.pass_s(0.004)
-                # Only a write that is under way to the dying node, and has no reply yet, is sure to fail.
+                # Only a write that is in flight to the dying node, without a reply yet, is certain to fail.
                 nodes.cut(dying)
                 await nodes.pass_s(0.02)
-                await until(partial(is_called, nodes, dying), 1000)
+                await until(partial(has_call_in_flight, nodes, dying), 1000)
                 nodes.crash(dying)
                 await clients
                 assert counter_of(nodes, "n2").counts() == got

@@ -63,7 +63,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 def compare(port: int, letters: str, blocks: list[list[Command]], count: int, bucket: str, tag: str) -> None:
-    """Send the blocks in all ways in turn. Keys without a tag have several coordinators."""
+    """Send the blocks in each of the ``WAYS`` in turn. Keys without a tag have several coordinators."""
     expected = []
     with closing(Redis(port)) as redis, closing(Redis(port)) as listener:
         redis("FLUSHALL")
@@ -123,7 +123,7 @@ def test_rare_cases_have_the_events_of_redis(
 
 
 def test_each_command_that_writes_has_a_rule() -> None:
-    rows = [one for row in COMMANDS.values() for one in (row, *row.subcommands)]
+    rows = [command for row in COMMANDS.values() for command in (row, *row.subcommands)]
     writing = {row.name for row in rows if row.writes and not row.is_script}
     silent = {"flushall", "flushdb", "sadik.exec", "sadik.guard", "xack"}
     assert writing - RULES.keys() - COMPOSED.keys() == silent
@@ -221,7 +221,7 @@ def test_each_evicted_key_is_announced_once_and_invalidated() -> None:
     run(scenario())
 
 
-def test_a_subscriber_hears_only_of_its_buckets() -> None:
+def test_subscriber_receives_events_only_for_its_buckets() -> None:
     async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             listener = await subscriber(nodes, "K$")
@@ -250,7 +250,7 @@ def test_the_setting_reaches_a_node_that_was_down_and_survives_restarts() -> Non
 
 
 @pytest.mark.parametrize("portless", [[], ["n3"]])
-def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(portless: list[str]) -> None:
+def test_cluster_client_that_subscribes_at_each_master_receives_an_event_once(portless: list[str]) -> None:
     async def scenario() -> None:
         async with slot_cluster(3, portless=portless) as cluster:
             writer, ordinary = cluster.connect("n1"), cluster.connect("n2")
@@ -289,7 +289,7 @@ def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
     run(scenario())
 
 
-def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent() -> None:
+def test_next_leader_announces_keys_that_expire_while_their_leader_is_cut_off() -> None:
     async def scenario() -> None:
         async with serving(3, "exact") as nodes:
             listener = await subscriber(nodes, "Ex")
@@ -302,7 +302,7 @@ def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent()
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_hash_that_has_ended_with_its_fields_does_not_expire(bucket: str) -> None:
+def test_hash_deleted_by_field_expiry_has_no_expired_event(bucket: str) -> None:
     async def scenario() -> None:
         async with serving(1, bucket) as nodes:
             listener, caller = await subscriber(nodes, "Egx"), nodes.caller("n1")
@@ -315,7 +315,7 @@ def test_a_hash_that_has_ended_with_its_fields_does_not_expire(bucket: str) -> N
     run(scenario())
 
 
-def test_the_operand_of_a_condition_is_no_expiry() -> None:
+def test_operand_of_a_condition_is_not_mistaken_for_an_expiry() -> None:
     async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Eg"), nodes.caller("n1")

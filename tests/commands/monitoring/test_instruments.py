@@ -1,4 +1,4 @@
-"""Figures of the RESP server: each command and each error counts once, by name."""
+"""Statistics of the RESP server: each command and each error is counted once, by name."""
 
 from __future__ import annotations
 
@@ -16,14 +16,13 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import Client, HandWorker, World, command, configuration, run_with_client, running
 
 
-async def information(client: Client, *sections: bytes) -> dict[str, str]:
-    """INFO's fields."""
+async def info_fields(client: Client, *sections: bytes) -> dict[str, str]:
     lines = decode(await client.call(b"INFO", *sections)).decode().splitlines()
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
 def test_every_error_reply_is_counted() -> None:
-    """Whether a command ran, was refused before, or did not exist; in MULTI, and for what is no command."""
+    """This covers failed, refused and unknown commands, errors inside MULTI, and protocol errors."""
 
     async def scenario(world: World, client: Client) -> None:
         for words in (["XGROUP", "k"], ["NOSUCH"], ["GET"], ["SET", "a", "b", "c"], ["CONFIG", "NOSUCH"]):
@@ -31,15 +30,15 @@ def test_every_error_reply_is_counted() -> None:
         for words in (["MULTI"], ["SETRANGE", "k", "x", "y"], ["SADIK.GET", "k", "R", "9"]):
             await client.call(*map(str.encode, words))
         assert (await client.call(b"EXEC")).count(b"-") == 2
-        rude = world.connect()
-        rude.send(b"*1\r\n!\r\n")
-        await rude.wait(1)
-        found = await information(client, b"stats", b"errorstats")
+        malformed_client = world.connect()
+        malformed_client.send(b"*1\r\n!\r\n")
+        await malformed_client.wait(1)
+        found = await info_fields(client, b"stats", b"errorstats")
         errors = {name: value for name, value in found.items() if "error" in name}
         assert errors == {"total_error_replies": "8", "errorstat_ERR": "count=8"}
         assert world.server.instruments.error_replies.value == 8
         await client.call(b"CONFIG", b"RESETSTAT")
-        found = await information(client, b"stats", b"errorstats")
+        found = await info_fields(client, b"stats", b"errorstats")
         assert found["total_error_replies"] == "0"
         assert not any(name.startswith("errorstat_") for name in found)
         assert world.server.instruments.error_replies.value == 8
@@ -47,8 +46,9 @@ def test_every_error_reply_is_counted() -> None:
     run_with_client(scenario)
 
 
-def test_errors_of_any_first_word_are_counted() -> None:
-    """Scripts of clients invent them; those of nodes keep their names, however many came before."""
+def test_errors_with_arbitrary_codes_are_counted() -> None:
+    """Scripts can invent codes. The node's own codes keep their counters, however many were invented
+    before."""
     instruments = RespInstruments(Registry())
     odd = [b"", b" ", b"  x y", b"word", b"\xff\0 x", b"X" * 10_000 + b" x"]
     for text in odd:
@@ -63,8 +63,8 @@ def test_errors_of_any_first_word_are_counted() -> None:
     assert sum(found.values()) == instruments.error_replies.value == len(odd) + 10_001
 
 
-def test_first_words_of_all_errors_are_known() -> None:
-    """Those of the classes of errors, and of the texts that commands give."""
+def test_all_error_codes_in_the_source_are_known() -> None:
+    """These are the codes of the exception classes, and of the error texts of commands."""
     sources = Path(sadik.__file__).parent
     text = "".join(
         path.read_text() for part in ("api/resp", "commands") for path in (sources / part).rglob("*.py")
@@ -97,7 +97,8 @@ def test_failed_operations_of_a_batch_are_counted() -> None:
 
 
 def test_commands_are_counted_by_name() -> None:
-    """As redis_exporter and Datadog read them; a refused command is no call."""
+    """The format is the one that redis_exporter and Datadog read. A refused command does not count as a
+    call."""
 
     async def scenario(world: World, client: Client) -> None:
         client.send(command(b"SET", b"k", b"v") * 3 + command(b"GET", b"k") + command(b"GET", b"none") * 2)
@@ -106,7 +107,7 @@ def test_commands_are_counted_by_name() -> None:
         await client.call(b"STRLEN")
         await client.call(b"SETRANGE", b"k", b"-1", b"x")
         await client.call(b"CONFIG", b"GET", b"hz")
-        found = await information(client, b"CommandStats", b"latencystats", b"STATS")
+        found = await info_fields(client, b"CommandStats", b"latencystats", b"STATS")
         assert found["cmdstat_set"] == "calls=3,usec=0,usec_per_call=0.00,rejected_calls=0,failed_calls=0"
         assert found["cmdstat_get"].startswith("calls=3,")
         assert found["cmdstat_strlen"].endswith(
@@ -133,6 +134,6 @@ def test_rates_are_of_the_last_second() -> None:
         await client.wait(50)
         world.clock.now_ms += 500
         world.server.instruments.rate(world.clock.monotonic_ns())
-        assert (await information(client, b"stats"))["instantaneous_ops_per_sec"] == "100"
+        assert (await info_fields(client, b"stats"))["instantaneous_ops_per_sec"] == "100"
 
     run_with_client(scenario)

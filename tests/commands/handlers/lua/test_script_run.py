@@ -1,6 +1,6 @@
-"""Runs of a script: how many it takes, what a rehearsal may do, and what happens when the time is over.
+"""Reruns of a script: how many it takes, what a discarded run may do, and what happens at the timeout.
 
-The tests count runs and frames between nodes. Seconds would depend on the machine.
+The tests count runs and frames between nodes, because times would depend on the machine.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ FRAMES_MAX = 100
 
 async def fall_behind(cluster: Cluster, name: str, *commands: list[Any]) -> None:
     """Run commands that one node does not store."""
-    hear = cluster.deafen(name)
+    resume_storing = cluster.deafen(name)
     for words in commands:
         other = next(other for other in cluster.preference(words[1].encode()) if other != name)
         assert not isinstance(await sender(cluster, other)(*words), Exception)
     await cluster.pass_s(0.01)
-    hear()
+    resume_storing()
 
 
 LOOPS = {
@@ -64,7 +64,7 @@ def test_loop_over_elements_takes_few_runs(loop: str, nodes: int, counts: Counte
             script = f"local sum = 0 for i = 1, {COUNT} do sum = sum + {term} end return sum"
             expected = COUNT if loop in ("write fields", "delete fields") else COUNT * (COUNT + 1) // 2
             assert await send("EVAL", script, 1, "k") == expected
-            # One more run may have tried the records of KEYS alone, and has ended at its first command.
+            # One extra run may have started with only the records of KEYS, and ended at its first command.
             assert counts["runs"] <= (2 if nodes == 1 else 3)
             assert counts["frames"] <= FRAMES_MAX
             assert await send(size, "k") == left
@@ -142,7 +142,7 @@ def test_chain_of_keys_takes_a_run_for_each_key_of_other_nodes(
     run(scenario())
 
 
-def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[str]) -> None:
+def test_script_on_a_stale_coordinator_sees_the_data_of_the_other_replicas(counts: Counter[str]) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             first = cluster.preference(b"k")[0]
@@ -162,7 +162,7 @@ def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[s
 
 
 @pytest.mark.parametrize(
-    "mischief",
+    "stale_branch",
     [
         "error('stale')",
         "while true do end",
@@ -174,7 +174,9 @@ def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[s
         "redis.log(redis.LOG_WARNING, 'stale') return 'stale'",
     ],
 )
-def test_rehearsal_on_stale_data_leaves_no_trace(mischief: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_discarded_run_on_stale_data_has_no_side_effects(
+    stale_branch: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             limit_time(cluster, 100)
@@ -186,7 +188,7 @@ def test_rehearsal_on_stale_data_leaves_no_trace(mischief: str, caplog: pytest.L
             assert await send("SMEMBERS", "s") == [b"a"]
             await fall_behind(cluster, first, ["SET", "flag", "new"])
             assert cluster.values(first, b"flag") == [b"old"]
-            script = f"if redis.call('get', 'flag') == 'old' then {mischief} end return 'fresh'"
+            script = f"if redis.call('get', 'flag') == 'old' then {stale_branch} end return 'fresh'"
             assert await send("EVAL", script, 1, "k") == b"fresh"
             assert (await send("GET", "k"), await send("SMEMBERS", "s")) == (None, [b"a"])
             assert len(listener.replies()) == 1
@@ -216,7 +218,7 @@ def test_stale_data_does_not_decide_where_a_script_runs() -> None:
     run(scenario())
 
 
-def test_key_that_only_a_rehearsal_wants_may_be_unavailable() -> None:
+def test_key_that_only_a_discarded_run_reads_may_be_unavailable() -> None:
     async def scenario() -> None:
         async with Cluster(5) as cluster:
             (pointer,) = cluster.keys_of(["n1"])
@@ -275,7 +277,8 @@ def test_script_keeps_few_earlier_states_of_a_value_that_it_changes_often() -> N
 
 
 def test_consumers_of_one_queue_take_each_member_once(counts: Counter[str]) -> None:
-    """Each script finds another first member than its first run did, and needs no further run for it."""
+    """The rerun of each script finds a different first member than its first run, without needing another
+    run."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -294,8 +297,8 @@ def test_consumers_of_one_queue_take_each_member_once(counts: Counter[str]) -> N
     run(scenario())
 
 
-def test_script_reads_keys_that_random_members_name(counts: Counter[str]) -> None:
-    """A rehearsal changes the order in which a set keeps its members, and so the next run's choice."""
+def test_script_reads_keys_that_are_named_by_random_members(counts: Counter[str]) -> None:
+    """A discarded run changes the internal order of a set's members, and so the next run's random choice."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
@@ -369,8 +372,8 @@ def test_script_logs_each_line_once(caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 14, 15, 200])
-def test_words_of_all_kinds_reach_a_command_whatever_their_number(count: int) -> None:
-    """Lua passes a few words as they are, and converts the words of a longer command itself."""
+def test_arguments_of_all_types_reach_a_command_whatever_their_number(count: int) -> None:
+    """Lua passes a few arguments unchanged, but converts those of a longer command itself."""
     script = b"""
         local words = {}
         for at = 1, ARGV[1] do words[at] = ({ 7, -2 ^ 53, 2 ^ 60, 1.5, 'text' })[at % 5 + 1] end
@@ -383,7 +386,7 @@ def test_words_of_all_kinds_reach_a_command_whatever_their_number(count: int) ->
         async with Cluster(1) as cluster:
             refusal, popped = await sender(cluster, "n1")(b"EVAL", script, b"1", b"q", b"%d" % count)
             assert refusal == b"ERR Lua redis lib command arguments must be strings or integers"
-            assert popped == [texts[at % 5] for at in range(1, count + 1)]
+            assert popped == [texts[index % 5] for index in range(1, count + 1)]
 
     run(scenario())
 

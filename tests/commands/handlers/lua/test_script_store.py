@@ -1,4 +1,4 @@
-"""The scripts that a node keeps, and those that it forgets."""
+"""A node's script cache, and its eviction."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.node.cluster import Cluster, run
 pytest.importorskip("lupa.lua51")
 
 
-def test_scripts_longest_unused_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_least_recently_used_script_is_evicted_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(script_store, "SCRIPTS_MAX", 3)
 
     async def scenario(send: Send, world: World) -> None:
@@ -25,8 +25,8 @@ def test_scripts_longest_unused_go_first(monkeypatch: pytest.MonkeyPatch) -> Non
     on_node(scenario)
 
 
-def test_scripts_have_room_for_a_number_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And the latest one always."""
+def test_script_cache_is_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The latest script is always kept, even if it alone exceeds the limit."""
     monkeypatch.setattr(script_store, "SCRIPTS_BYTES_MAX", 1000)
 
     async def scenario(send: Send, world: World) -> None:

@@ -1,4 +1,4 @@
-"""Scripts on a whole node in the test's process: what they see, may do and leave behind."""
+"""Scripts on a full in-process node: what they can read, what they may do, and their effects."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_script_sees_its_own_writes() -> None:
 
 
 def test_keys_that_were_not_declared_are_read_when_the_script_asks() -> None:
-    """The writes of a run that is not the last one do not count."""
+    """Only the writes of the last run are applied."""
 
     async def scenario(send: Send, world: World) -> None:
         await send("MSET", "a", "b", "b", "c", "c", "end")
@@ -66,8 +66,8 @@ def test_keys_that_were_not_declared_are_read_when_the_script_asks() -> None:
     on_node(scenario)
 
 
-def test_script_of_any_length_gets_what_it_did_not_declare() -> None:
-    """A run that ends for want of it ends wherever its time is looked at."""
+def test_script_of_any_length_can_read_an_undeclared_key() -> None:
+    """A run that is aborted for a missing key must end cleanly, wherever the timeout check interrupts it."""
     script = b"for i = 1, tonumber(ARGV[1]) do end return redis.call('get', 'other')"
 
     async def scenario(send: Send, world: World) -> None:
@@ -80,7 +80,8 @@ def test_script_of_any_length_gets_what_it_did_not_declare() -> None:
 
 
 def test_key_changes_its_type_in_a_script() -> None:
-    """What it held does not matter once it is deleted; until then it is an error that a script can catch."""
+    """After DEL the old type is irrelevant. Before it, a type mismatch is an error that the script can
+    catch."""
 
     async def scenario(send: Send, world: World) -> None:
         changes = (
@@ -88,10 +89,10 @@ def test_key_changes_its_type_in_a_script() -> None:
             ("redis.call('hset', k, 'a', 1, 'b', 2)", "hlen", "hgetall"),
             ("redis.call('zadd', k, 1, 'a', 2, 'b')", "zcard", "zrange"),
         )
-        for made in ("SET k text", "SADD k m", "HSET k f v", "ZADD k 1 m"):
+        for creation in ("SET k text", "SADD k m", "HSET k f v", "ZADD k 1 m"):
             for change, count, whole in changes:
                 await send("DEL", "k")
-                await send(*made.split())
+                await send(*creation.split())
                 arguments = "k, 0, -1" if whole == "zrange" else "k"
                 script = f"""
                     local k = KEYS[1]
@@ -101,16 +102,17 @@ def test_key_changes_its_type_in_a_script() -> None:
                     {change}
                     return {{before.err or '', redis.call('{count}', k), #list()}}"""
                 error, counted, length = await send("EVAL", script, 1, "k")
-                fits = made.split()[0][0].lower() == count[0] and made != "SET k text"
-                assert error.startswith(b"" if fits else b"WRONGTYPE "), (made, count)
+                fits = creation.split()[0][0].lower() == count[0] and creation != "SET k text"
+                assert error.startswith(b"" if fits else b"WRONGTYPE "), (creation, count)
                 assert (counted, length) == (2, 4 if whole == "hgetall" else 2)
                 assert await send(count, "k") == 2
 
     on_node(scenario)
 
 
-def test_numbers_for_commands_are_as_short_as_possible() -> None:
-    """As Redis 7.2 writes them: whole ones by their digits, and none with more than tell it from others."""
+def test_numbers_are_passed_to_commands_in_their_shortest_form() -> None:
+    """As in Redis 7.2: integers by their digits, and no number with more digits than it needs to
+    round-trip."""
     numbers = {
         "19.99": "19.99",
         "0.1": "0.1",
@@ -175,7 +177,7 @@ ANSWERS = {
 
 
 def test_answers_are_those_of_redis() -> None:
-    """A choice; ``tests/commands/test_scripts_against_redis.py`` compares hundreds where there is a Redis."""
+    """A sample. ``tests/commands/test_scripts_against_redis.py`` compares hundreds if Redis is installed."""
 
     async def scenario(send: Send, world: World) -> None:
         for script, answer in ANSWERS.items():
@@ -189,7 +191,7 @@ def test_answers_are_those_of_redis() -> None:
 
 
 def test_failed_script_has_changed_nothing() -> None:
-    """An error that the script returns is an answer; what it wrote stays."""
+    """An error that the script returns is an ordinary reply, so that script's writes are kept."""
 
     async def scenario(send: Send, world: World) -> None:
         for end in (
@@ -209,8 +211,8 @@ def test_failed_script_has_changed_nothing() -> None:
     on_node(scenario)
 
 
-def test_script_renames() -> None:
-    """As rate limiters move a window."""
+def test_script_can_rename_keys() -> None:
+    """Rate limiters advance their window this way."""
 
     async def scenario(send: Send, world: World) -> None:
         await send("SET", "now", 5, "PX", 9000)
@@ -226,8 +228,8 @@ def test_script_renames() -> None:
     on_node(scenario)
 
 
-def test_script_clears_a_name_space() -> None:
-    """Deletes reach every partition: this is how caches forget a group of keys."""
+def test_script_deletes_keys_by_pattern() -> None:
+    """The deletes reach every partition. Caches invalidate a group of keys this way."""
 
     async def scenario(send: Send, world: World) -> None:
         for number in range(30):
@@ -266,13 +268,13 @@ COMMANDS = """
 
 
 def test_script_does_what_its_commands_do() -> None:
-    """Replies, and what is left, are those of the same commands from a client."""
-    draw = random.Random(3)
+    """Replies and the resulting state match those of the same commands sent by a client."""
+    rng = random.Random(3)
     lines = [line.strip() for line in re.split(r"[|\n]", COMMANDS) if line.strip()]
 
     async def scenario(send: Send, world: World) -> None:
         for _ in range(60):
-            chosen = [draw.choice(lines) for _ in range(draw.randrange(1, 9))]
+            chosen = [rng.choice(lines) for _ in range(rng.randrange(1, 9))]
             state = [
                 ("get", "k"),
                 ("hget", "k", "f"),
@@ -307,8 +309,8 @@ def test_listed_keys_that_were_deleted_are_gone_for_the_script() -> None:
     on_node(scenario)
 
 
-def test_time_and_chance_are_the_same_in_every_run_of_a_script() -> None:
-    """Else one that names a key by them would never find it read."""
+def test_time_and_random_numbers_are_the_same_in_every_run_of_a_script() -> None:
+    """Otherwise a script that derives a key from them would need a new key in every rerun."""
 
     async def scenario(send: Send, world: World) -> None:
         script = """
@@ -325,7 +327,7 @@ def test_time_and_chance_are_the_same_in_every_run_of_a_script() -> None:
 
 
 def test_endless_script_is_stopped() -> None:
-    """Also one that catches every error. Other clients go on."""
+    """Even one that catches every error. The node keeps serving afterwards."""
 
     async def scenario(send: Send, world: World) -> None:
         for script in (
@@ -346,8 +348,8 @@ def test_endless_script_is_stopped() -> None:
     on_node(scenario, script_max_ms=20)
 
 
-def test_greedy_script_is_stopped() -> None:
-    """Whether it takes memory by text, by tables, or by what it reads."""
+def test_script_that_exceeds_its_memory_limit_is_stopped() -> None:
+    """The memory may go to strings, tables or values that it reads."""
 
     async def scenario(send: Send, world: World) -> None:
         await send("SET", "k", b"x" * 400_000)
@@ -364,7 +366,7 @@ def test_greedy_script_is_stopped() -> None:
     on_node(scenario, script_max_ms=5000, script_bytes_max=2 << 20)
 
 
-def test_nothing_outside_can_be_reached() -> None:
+def test_sandbox_hides_dangerous_globals() -> None:
     async def scenario(send: Send, world: World) -> None:
         names = "os io debug package require dofile loadfile module getfenv setfenv python newproxy print"
         for name in names.split():
@@ -375,7 +377,7 @@ def test_nothing_outside_can_be_reached() -> None:
 
 
 def test_scripts_share_nothing() -> None:
-    """What one does to its libraries and global variables is gone with it."""
+    """A script's changes to libraries and globals do not outlive it."""
 
     async def scenario(send: Send, world: World) -> None:
         for script in (
@@ -431,8 +433,7 @@ def test_messages_of_a_script_are_sent_after_its_commit() -> None:
     on_node(scenario)
 
 
-def test_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the command that installs it."""
+def test_missing_lupa_error_gives_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def import_module(name: str) -> Any:
         raise ImportError(name)
@@ -448,7 +449,7 @@ def test_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_lock_of_redis_py() -> None:
-    """Taken, prolonged and given back by its own scripts, which it loads itself."""
+    """The lock is acquired, extended and released, with the scripts that redis-py loads itself."""
 
     async def scenario(send: Send, world: World) -> None:
         address = world.address

@@ -1,4 +1,4 @@
-"""Streams: replies as Redis gives them, and readers that wait."""
+"""Streams: replies compared with Redis, and blocking reads."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_replies_are_those_of_redis(redis, nodes, resp3):
 def test_ids_rise_and_a_long_trim_runs_in_parts():
     last = ["xtrim s maxlen ~ 0 limit 600", "xadd s maxlen 2 * f v", "xlen s"]
     *ids, trimmed, newest, left = map(decode, replies([words("xadd s * f v")] * 1300 + [*map(words, last)]))
-    numbers = [tuple(map(int, one.split(b"-"))) for one in [*ids, newest]]
+    numbers = [tuple(map(int, entry_id.split(b"-"))) for entry_id in [*ids, newest]]
     assert (numbers, trimmed, left) == (sorted(set(numbers)), 600, 2)
 
 
