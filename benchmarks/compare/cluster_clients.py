@@ -59,7 +59,7 @@ class Run(NamedTuple):
     passed: float
 
 
-def passed_on(ports: list[int]) -> float:
+def forwarded_operations(ports: list[int]) -> float:
     total = 0.0
     for port in ports:
         with urlopen(f"http://127.0.0.1:{port + HTTP}/metrics") as answer:
@@ -111,10 +111,10 @@ def compare(nodes: int, connections: int, rounds: int, seconds: float) -> Table:
         programs = Programs(directory, ports, connections, seconds)
         for number, (program, mode, depth) in product(range(rounds), loads):
             for knows in (False, True)[:: -1 if number % 2 else 1]:
-                passed, spent_s = passed_on(ports), sum(processor_seconds(processes))
+                passed, spent_s = forwarded_operations(ports), sum(processor_seconds(processes))
                 count = getattr(programs, program)(mode, depth, knows=knows)
                 spent_s = sum(processor_seconds(processes)) - spent_s
-                run = Run(1e6 * spent_s / count, (passed_on(ports) - passed) / count)
+                run = Run(1e6 * spent_s / count, (forwarded_operations(ports) - passed) / count)
                 found.setdefault((program, mode, depth, knows), []).append(run)
     table = Table(
         *(

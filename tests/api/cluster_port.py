@@ -58,7 +58,7 @@ class SlotCluster(Cluster):
 
     async def open(self, name: str, **options: Any) -> FullNode:
         node = await super().open(name, **options)
-        server = self.lives[name].server = self._serve(self.lives[name])
+        server = self.running[name].server = self._serve(self.running[name])
         server.pubsub.connect(node.peers)
         server.monitors.connect(node.peers)
         server.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
@@ -69,14 +69,14 @@ class SlotCluster(Cluster):
         return node
 
     def client(self, name: str) -> ClusterClient:
-        life = self.lives[name]
-        assert life.server is not None
+        instance = self.running[name]
+        assert instance.server is not None
         self._clients += 1
-        return ClusterClient(life.server, life.clock, self._clients)
+        return ClusterClient(instance.server, instance.clock, self._clients)
 
-    async def calm(self) -> None:
+    async def wait_for_settled_maps(self) -> None:
         """Wait until every node's slot map has settled, so that nodes send MOVED again."""
-        ports = [life.server.cluster for life in self.lives.values() if life.server is not None]
+        ports = [instance.server.cluster for instance in self.running.values() if instance.server is not None]
         await self.wait_until(lambda: all([port.is_map_settled() for port in ports]))  # noqa: C419
 
 
@@ -97,5 +97,5 @@ async def slot_cluster(
     cluster = SlotCluster(nodes, slots=True, **options)
     cluster.portless, cluster.places = portless, places or {}
     async with cluster:
-        await cluster.calm()
+        await cluster.wait_for_settled_maps()
         yield cluster

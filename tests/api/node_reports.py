@@ -29,7 +29,7 @@ def overview_of(
     """A started overview service of one node."""
     service = OverviewService(
         nodes.node(name),
-        clock=nodes.lives[name].clock,
+        clock=nodes.running[name].clock,
         requests=lambda: [requests or HistogramChild(SECONDS)],
         disk=lambda: disk,
     )

@@ -57,7 +57,7 @@ class Scenario:
         self.drawn: set[str] = set()
 
     async def order(self, entry: str, **members: object) -> dict[str, str]:
-        server = self.nodes.lives[entry].server
+        server = self.nodes.running[entry].server
         assert server is not None
         answer = await user_routes.apply_order(server.logins, msgspec.convert(members, user_routes.UserOrder))
         drawn = {answer[kind] for kind in ("password", "token") if kind in answer}
@@ -109,7 +109,7 @@ class Scenario:
             assert (reply == OK) == is_right, (entry, name, password, reply)
             if model_user is not None and is_right:
                 self.clients.append((name, client))
-        server = self.nodes.lives[entry].server
+        server = self.nodes.running[entry].server
         assert server is not None
         for token in self.tokens:
             user: User | None = server.logins.by_token(token.encode())
@@ -158,7 +158,7 @@ async def run_scenario(seed: int) -> None:
             changes = [await scenario.change(entry) for _ in range(rng.choice((1, 1, 1, 2)))]
             if is_partitioned:
                 await cluster.heal()
-            tables = [life.node.users for life in cluster.lives.values()]
+            tables = [instance.node.users for instance in cluster.running.values()]
             await cluster.wait_until(
                 lambda tables=tables: len({table.summary.digest() for table in tables}) == 1, "all know it"
             )  # type: ignore[misc]
@@ -174,6 +174,8 @@ async def run_scenario(seed: int) -> None:
 @pytest.mark.parametrize(
     "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(8, 20))]
 )
-def test_each_credential_opens_what_its_user_may_do_now(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_credential_grants_its_users_current_permissions(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(logins, "_COST", 2)
     run(run_scenario(seed))

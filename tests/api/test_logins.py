@@ -229,7 +229,7 @@ def test_users_replicate_to_all_nodes_and_their_permissions_apply_there() -> Non
     async def scenario() -> None:
         async with Cluster(3, secret=SECRET) as cluster:
             first = cluster.connect("n1")
-            auth = cluster.lives["n1"].server.logins  # type: ignore[union-attr]
+            auth = cluster.running["n1"].server.logins  # type: ignore[union-attr]
             await auth.store(Account("ann", 0, await auth.hash_password(PASSWORD), write=(b"a",)))
             client = cluster.connect("n3")
             await cluster.wait_until(lambda: cluster.node("n3").users.account("ann") is not None, within_s=1)

@@ -15,10 +15,10 @@ import pytest
 
 from sadik.config import LimitsConfig
 from sadik.features.access.users import Account
-from tests.api.http.exact_nodes import JSON, ask, connected
+from tests.api.http.socketless import JSON, ask, connected
 from tests.api.resp_node import PASSWORD, SECRET, command
 from tests.commands.nodes import BUCKETS, Nodes, done, wrapped
-from tests.features.consistent.stories import at_rest
+from tests.features.consistent.harness import at_rest
 from tests.network import in_virtual_time
 from tests.retained import PAYLOAD, retained_payloads
 

@@ -9,7 +9,7 @@ import pytest
 from sadik.features.access.permissions import Level, Permission, User
 from sadik.node.buckets.bucket import ConversionPhase, spare_of
 from tests.commands.nodes import serving
-from tests.features.keyspace.stories import filled, set_properties, wait_for_phase
+from tests.features.keyspace.scenarios import filled, set_properties, wait_for_phase
 from tests.node.cluster import run
 
 SPARE = spare_of(b"theirs")

@@ -11,7 +11,7 @@ from typing import Any
 
 from sadik.backup.strong_copies import PACKET_RECORDS
 from sadik.sim.runtime.loop import in_steps
-from tests.api.http.exact_nodes import ask
+from tests.api.http.socketless import ask
 from tests.cli.virtual import Step, sadik
 from tests.commands.nodes import OK, Caller, Error, Nodes, Words, serving
 from tests.network import ScriptedLoop
@@ -142,7 +142,7 @@ async def contents(nodes: Nodes, name: str, bucket: str, keys: list[str]) -> dic
     }
 
 
-async def go_on(nodes: Nodes, bucket: str, keys: list[str]) -> list[Any]:
+async def apply_later_writes(nodes: Nodes, bucket: str, keys: list[str]) -> list[Any]:
     client = await client_of(nodes, nodes.names[-1], bucket)
     return await client.pipeline([words for key in keys for words in on(key, LATER)])
 
@@ -176,7 +176,7 @@ def check_restore_of_every_kind(seed: int) -> None:
             step(old.pass_s(0.01))
             before = {bucket: step(contents(old, "n1", bucket, keys[bucket])) for bucket in KINDS}
             assert sadik(step, old, "backup", directory).code == 0
-            later = {bucket: step(go_on(old, bucket, keys[bucket])) for bucket in KINDS}
+            later = {bucket: step(apply_later_writes(old, bucket, keys[bucket])) for bucket in KINDS}
         with cluster(step, (4, 1, 2, 3)[seed % 4], seed + 1) as new:
             for number, bucket in enumerate(KINDS):
                 step(prepare(new, bucket, STATES[(seed + number) % len(STATES)]))
@@ -191,4 +191,4 @@ def check_restore_of_every_kind(seed: int) -> None:
                 assert step(contents(new, rng.choice(new.names), bucket, keys[bucket])) == before[bucket], (
                     bucket
                 )
-                assert step(go_on(new, bucket, keys[bucket])) == later[bucket], bucket
+                assert step(apply_later_writes(new, bucket, keys[bucket])) == later[bucket], bucket

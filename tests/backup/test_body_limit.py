@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.sim.runtime.loop import in_steps
-from tests.api.http.exact_nodes import send
+from tests.api.http.socketless import send
 from tests.backup.every_kind import client_of, cluster
 from tests.cli.virtual import sadik
 from tests.commands.nodes import done

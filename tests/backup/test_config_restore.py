@@ -15,7 +15,7 @@ from sadik.api.http import routing
 from sadik.errors import StorageFull
 from sadik.features.access.users import Account, UserRegistry
 from sadik.sim.runtime.loop import in_steps
-from tests.api.http.exact_nodes import JSON, ask
+from tests.api.http.socketless import JSON, ask
 from tests.cli.virtual import sadik
 from tests.network import ScriptedLoop
 from tests.node.cluster import Cluster

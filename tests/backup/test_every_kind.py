@@ -22,7 +22,7 @@ from tests.backup.every_kind import (
 )
 from tests.cli.virtual import sadik
 from tests.commands.nodes import OK, Error, Nodes
-from tests.features.keyspace.stories import contents, filled, set_properties
+from tests.features.keyspace.scenarios import contents, filled, set_properties
 from tests.network import ScriptedLoop
 
 
@@ -30,7 +30,7 @@ from tests.network import ScriptedLoop
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 10))]
 )
-def test_every_kind_of_record_comes_back_in_each_kind_of_bucket(seed: int) -> None:
+def test_every_kind_of_record_is_restored_in_each_kind_of_bucket(seed: int) -> None:
     check_restore_of_every_kind(seed)
 
 

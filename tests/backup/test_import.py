@@ -14,8 +14,8 @@ from sadik.cli.output import progress
 from sadik.cli.transfer import key_writer
 from sadik.env.clock import SystemClock
 from sadik.sim.runtime.loop import in_steps
-from tests.api.http.exact_nodes import ask, send
-from tests.backup.every_kind import KINDS, client_of, cluster, contents, fill, go_on
+from tests.api.http.socketless import ask, send
+from tests.backup.every_kind import KINDS, apply_later_writes, client_of, cluster, contents, fill
 from tests.cli.virtual import sadik
 from tests.commands.nodes import done
 from tests.network import ScriptedLoop
@@ -28,7 +28,7 @@ def step():
 
 
 def run_import(step, nodes, backup, *options):
-    with patch.object(SystemClock, "wall_ms", staticmethod(nodes.lives["n1"].clock.wall_ms)):
+    with patch.object(SystemClock, "wall_ms", staticmethod(nodes.running["n1"].clock.wall_ms)):
         return sadik(step, nodes, "import", str(backup), "--from-bucket", *options)
 
 
@@ -36,7 +36,7 @@ async def deploy_badly(nodes, bucket, keys):
     """Change all keys that exist, and give some another type."""
     client = await client_of(nodes, "n2", bucket)
     present = await client("KEYS", "*")
-    await go_on(nodes, bucket, present)
+    await apply_later_writes(nodes, bucket, present)
     await done(client, [["EXPIRE", key, 500] for key in present[::2]])
     for key in (*present[::5], "page"):
         await done(client, [["DEL", key], ["SADD", key, "wrong"]])

@@ -16,7 +16,7 @@ from sadik.node.data.field_heads import with_expiry
 from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import Engine
 from sadik.storage.memory_engine import MemoryEngine
-from tests.backup.stories import BUCKET, digest_and_name
+from tests.backup.scenarios import BUCKET, digest_and_name
 
 
 def put(engine: Engine, number: int, stored: bytes) -> None:

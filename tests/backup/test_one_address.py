@@ -11,7 +11,7 @@ from sadik.cli.backup.member_access import access_to
 from sadik.cli.session import CliSession
 from sadik.comms.messages import Kind
 from sadik.sim.runtime.loop import in_steps
-from tests.api.http.exact_nodes import ask, send
+from tests.api.http.socketless import ask, send
 from tests.backup.every_kind import client_of, cluster
 from tests.cli.virtual import sadik
 from tests.commands.nodes import OK
@@ -22,10 +22,10 @@ KEYS = [f"key{number}" for number in range(60)]
 
 def run_behind_balancer(step, nodes, *arguments):
     """Run a command behind a load balancer."""
-    for name in nodes.lives:
+    for name in nodes.running:
         # In these tests, a node serves backup requests only after its first HTTP request.
         step(ask(nodes, name, "GET", "/health"))
-    return sadik(step, nodes, *arguments, balancer=partial(random.Random(1).choice, [*nodes.lives]))
+    return sadik(step, nodes, *arguments, balancer=partial(random.Random(1).choice, [*nodes.running]))
 
 
 def test_backup_and_restore_need_only_a_load_balancer(tmp_path):

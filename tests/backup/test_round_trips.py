@@ -18,7 +18,7 @@ from sadik.backup.merging import Merged, hinted_packets
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
-from tests.backup.stories import restoring_at
+from tests.backup.scenarios import restoring_at
 from tests.node.cluster import DIRECTORY, Cluster, NodeClient, run
 from tests.node.histories import ELEMENTS, KEYS, random_write
 
@@ -131,7 +131,7 @@ async def scenario(seed: int) -> None:
     ) as cluster:
         name = await fill(cluster, rng, is_first_behind)
         before = await read_everything(cluster, name)
-        disks = [life.disk.fork() for life in cluster.lives.values()]
+        disks = [instance.disk.fork() for instance in cluster.running.values()]
         await cluster.heal()
     for disk in disks:
         disk.kill()
@@ -161,5 +161,5 @@ async def scenario(seed: int) -> None:
 @pytest.mark.parametrize(
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
-def test_a_restored_cluster_reads_as_the_one_that_was_backed_up(seed: int) -> None:
+def test_restored_cluster_returns_the_same_reads_as_the_original(seed: int) -> None:
     run(scenario(seed))

@@ -23,13 +23,13 @@ from sadik.node.repair.hints.store import HintStore
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
-from tests.backup.stories import disk_of, merged_of
-from tests.features.consistent.stories import (
+from tests.backup.scenarios import disk_of, merged_of
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import BUCKET, DIRECTORY, run
@@ -52,7 +52,7 @@ def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
     """Return the disks of three replicas, of which the last lags, and the partition of their keys."""
 
     async def scenario() -> tuple[list[SimFiles], int]:
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "MSET", *(word for pair in OLD.items() for word in pair))
             await at_rest(cluster)
             await cluster.isolate("n3")

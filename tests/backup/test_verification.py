@@ -16,7 +16,7 @@ from sadik.errors import DirectoryLocked, WrongFormat
 from sadik.kernels import versions
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.manifest import ListedValue, read_manifest
-from tests.backup.stories import FILES, KEYS, digest_and_name, node_directory
+from tests.backup.scenarios import FILES, KEYS, digest_and_name, node_directory
 
 
 @pytest.fixture

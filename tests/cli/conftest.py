@@ -13,7 +13,7 @@ from sadik.cli.main import main
 from tests.cli.scripted_node import ScriptedNode
 
 
-class Ran(NamedTuple):
+class CliResult(NamedTuple):
     """A run of the program: exit code, standard output and standard error."""
 
     code: int
@@ -32,7 +32,7 @@ def scripted() -> Iterator[ScriptedNode]:
 @pytest.fixture
 def sadik(
     scripted: ScriptedNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> Callable[..., Ran]:
+) -> Callable[..., CliResult]:
     """Runs the program against the scripted node."""
     for name in [*os.environ]:
         if name.startswith("SADIK_"):
@@ -40,19 +40,19 @@ def sadik(
     monkeypatch.setenv("COLUMNS", "120")
     monkeypatch.setenv("SADIK_NODE", scripted.address)
 
-    def run(*arguments: str) -> Ran:
+    def run(*arguments: str) -> CliResult:
         code = main(list(arguments))
-        return Ran(code, *capsys.readouterr())
+        return CliResult(code, *capsys.readouterr())
 
     return run
 
 
 @pytest.fixture
-def on_terminal(sadik: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Ran]:
+def on_terminal(sadik: Callable[..., CliResult], monkeypatch: pytest.MonkeyPatch) -> Callable[..., CliResult]:
     """Like ``sadik``, but standard output is a terminal with 120 columns and no colours."""
     monkeypatch.setenv("TERM", "dumb")
 
-    def run(*arguments: str) -> Ran:
+    def run(*arguments: str) -> CliResult:
         with monkeypatch.context() as patched:
             patched.setattr(sys.stdout, "isatty", lambda: True)
             return sadik(*arguments)

@@ -13,7 +13,7 @@ from typing import Any
 
 
 @dataclass
-class Asked:
+class RecordedRequest:
     """A request as the node received it."""
 
     method: str
@@ -42,7 +42,7 @@ class Answer:
     raw: bytes = b""
 
 
-Script = Callable[[Asked], Answer]
+Script = Callable[[RecordedRequest], Answer]
 
 
 class ScriptedNode:
@@ -50,7 +50,7 @@ class ScriptedNode:
     repeats."""
 
     def __init__(self) -> None:
-        self.asked: list[Asked] = []
+        self.asked: list[RecordedRequest] = []
         self.answers: dict[tuple[str, str], list[Answer] | Script] = {}
         self.keeps_alive = False
         self.closed = threading.Semaphore(0)
@@ -67,7 +67,7 @@ class ScriptedNode:
             def handle_any(self) -> None:
                 length = int(self.headers.get("Content-Length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                request = Asked(
+                request = RecordedRequest(
                     self.command, self.path, headers, self.rfile.read(length), self.client_address[1]
                 )
                 node.asked.append(request)
@@ -108,7 +108,7 @@ class ScriptedNode:
             answer if isinstance(answer, Answer) else Answer(document=answer) for answer in answers
         ]
 
-    def answer(self, asked: Asked) -> Answer:
+    def answer(self, asked: RecordedRequest) -> Answer:
         script = self.answers.get((asked.method, asked.path.partition("?")[0]))
         if script is None:
             return problem(404, "NOROUTE", "nothing lives at this path")

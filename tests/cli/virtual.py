@@ -17,8 +17,8 @@ from unittest.mock import patch
 
 from sadik.cli.main import main
 from sadik.cli.remote import HttpReply, Remote
-from tests.api.http.exact_nodes import ask
-from tests.cli.conftest import Ran
+from tests.api.http.socketless import ask
+from tests.cli.conftest import CliResult
 from tests.node.cluster import Cluster
 
 _LATENCY_S = 0.02
@@ -34,7 +34,7 @@ def sadik(
     before: Callable[..., None] | None = None,
     balancer: Callable[[], str] | None = None,
     body_bytes_max: int | None = None,
-) -> Ran:
+) -> CliResult:
     """Run the program, which contacts n1 first.
 
     Args:
@@ -46,7 +46,7 @@ def sadik(
 
     def exchange(remote: Remote, request: Any) -> HttpReply:
         method, target, headers, body, *_ = request
-        if remote.address.host not in (["balancer"] if balancer else nodes.lives):
+        if remote.address.host not in (["balancer"] if balancer else nodes.running):
             raise remote._failure("UNREACHABLE", "cannot be reached", None)
         if body_bytes_max and len(body or b"") > body_bytes_max:
             raise remote._problem(413, b"<html>", method)
@@ -77,7 +77,7 @@ def sadik(
                 future.set_result(step(_answer(nodes, *fields)))
             except Exception as error:  # noqa: BLE001  The program's thread raises it, and so ends.
                 future.set_exception(error)
-        return Ran(program.result(), out.getvalue(), err.getvalue())
+        return CliResult(program.result(), out.getvalue(), err.getvalue())
 
 
 async def _in_this_thread(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:

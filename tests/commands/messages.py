@@ -66,7 +66,7 @@ def fill_disk_after_one_commit(node: FullNode) -> None:
     store.commit_batch = store_once
 
 
-def spoil(cluster: Cluster, name: str, digest: bytes) -> None:
+def corrupt_record(cluster: Cluster, name: str, digest: bytes) -> None:
     """Make a node's record unreadable for both batches and transactions, until it is written again."""
     engine: Any = cluster.engines[name]
     get = engine.get

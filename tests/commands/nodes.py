@@ -13,7 +13,7 @@ from sadik.config import ClusterConfig, LimitsConfig, RespConfig
 from sadik.node.data.items import digest_of_key
 from tests.api.resp_harness import encode_words
 from tests.api.resp_node import command
-from tests.features.consistent.stories import at_rest
+from tests.features.consistent.harness import at_rest
 from tests.node.cluster import BUCKET, Cluster
 
 BUCKETS = ("plain", "exact")
@@ -197,7 +197,7 @@ class Nodes(Cluster):
 
     def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
         """The digest of a key, which begins with its slot."""
-        return digest_of_key(self.node(next(iter(self.lives))).store.buckets.get(bucket), key)
+        return digest_of_key(self.node(next(iter(self.running))).store.buckets.get(bucket), key)
 
     def caller(self, name: str) -> Caller:
         return Caller(self, name)
@@ -247,7 +247,7 @@ class Nodes(Cluster):
     async def rest(self) -> None:
         """Restart and reconnect all nodes, and wait until the cluster has settled."""
         for name in self.names:
-            if name not in self.lives:
+            if name not in self.running:
                 await self.restart(name, agreed=False)
         await self.heal()
         await self.wait_until(self.no_hints, "all hints are delivered", within_s=60)

@@ -16,6 +16,6 @@ async def subscriber(nodes: Nodes, letters: str) -> Caller:
     return listener
 
 
-async def heard(listener: Caller, after_s: float = 0.005) -> list[str]:
+async def received_events(listener: Caller, after_s: float = 0.005) -> list[str]:
     messages = await listener.drain(after_s)
     return [f"{channel} {text}".removeprefix("__keyevent@0__:") for _, _, channel, text in messages]

@@ -34,7 +34,7 @@ class GroupWorkload:
         self.serial = 0
 
     async def call(self, *words):
-        caller = self.nodes.caller(self.rng.choice(sorted(self.nodes.lives)))
+        caller = self.nodes.caller(self.rng.choice(sorted(self.nodes.running)))
         await caller.send(words)
         (reply,) = await caller.take(within_s=3)
         caller.close()

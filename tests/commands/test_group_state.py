@@ -72,8 +72,8 @@ def test_gaps_and_ended_series_are_removed_once_all_replicas_have_all_writes():
                 nodes.set_clocks(hours)
                 await nodes.pass_s(1)
                 for words in (["XADD", "s", "MAXLEN", 1, "*", "f", "v"], [*READ, "NOACK", *NEW]):
-                    for life in nodes.lives.values():
-                        life.node.store.proven = life.clock.wall_ms() - 60_000 << 16
+                    for instance in nodes.running.values():
+                        instance.node.store.proven = instance.clock.wall_ms() - 60_000 << 16
                     assert not isinstance(await call(*words), Error | None)
             members = await stream_of(nodes)
             # The last id, two counters, the group, its consumer, one series and its entry.
@@ -168,8 +168,8 @@ def test_reading_during_a_long_copy_loses_no_entry_of_the_group(monkeypatch, com
             call = nodes.caller("n1")
             await fill(call, 80)
             nodes.jitter(1)
-            for life in nodes.lives.values():
-                life.node.store.proven = life.clock.wall_ms() + 60_000 << 16
+            for instance in nodes.running.values():
+                instance.node.store.proven = instance.clock.wall_ms() + 60_000 << 16
             copying = asyncio.create_task(nodes.caller("n2")(command, "s", "new"))
             while not copying.done():
                 await call(*READ, "COUNT", 1, "STREAMS", read, ">")

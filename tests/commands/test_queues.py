@@ -11,7 +11,7 @@ from sadik.node.data.items import HashedKey
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import words
-from tests.commands.messages import counted, full_disk, served, spoil
+from tests.commands.messages import corrupt_record, counted, full_disk, served
 from tests.node.cluster import BUCKET, Cluster, run
 
 
@@ -66,7 +66,7 @@ def test_a_pop_continues_past_an_unreadable_element():
             store = cluster.node("n1").store
             ((position, _),) = store.observer.get(cluster.digest(key)).collection.entries(1, 2)
             named = HashedKey.of(store.buckets.get(BUCKET), key, bytes((typed.LIST,)) + position)
-            spoil(cluster, "n1", named.digest)
+            corrupt_record(cluster, "n1", named.digest)
             client.send(command(b"LPOP", key) * 4)
             assert (await client.wait(6))[2:] == [
                 resp.bulk(b"a"),

@@ -92,7 +92,7 @@ def test_clear_timestamp_is_older_than_writes_in_flight() -> None:
 
     async def scenario() -> None:
         async with Cluster(3, limits={"request_timeout_ms": 500, "clock_offset_max_ms": 200}) as cluster:
-            client, clock = cluster.connect("n1"), cluster.lives["n1"].clock
+            client, clock = cluster.connect("n1"), cluster.running["n1"].clock
             await client.call(*add_words(9))
             first_ms = clock.wall_ms()
             await cluster.pass_s(2)

@@ -14,7 +14,7 @@ REWRITES = """APPEND y | SETRANGE 1 y | SETBIT 1 0 | BITFIELD SET u8 0 1 | EXPIR
 
 def take_rewrites(nodes: Nodes) -> list[str]:
     """The findings of all nodes since the last call."""
-    found = [life.node.load._bottlenecks.pop("rewrite", None) for life in nodes.lives.values()]
+    found = [instance.node.load._bottlenecks.pop("rewrite", None) for instance in nodes.running.values()]
     return [finding[1] for finding in found if finding]
 
 

@@ -232,7 +232,9 @@ def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
         cluster, client, _, local, remote, _ = setup
         await client.call(b"MSET", local, b"v", remote, b"v")
         assert await in_exec(client, b"DEL", local, remote) == b":2\r\n"
-        assert [life.server.instruments.command_stats["del"].calls for life in cluster.lives.values()] == [
+        assert [
+            instance.server.instruments.command_stats["del"].calls for instance in cluster.running.values()
+        ] == [
             1,
             0,
             0,

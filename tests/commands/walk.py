@@ -16,7 +16,7 @@ from tests.api.resp_harness import Redis, encode_words
 from tests.commands.nodes import Nodes, parse, serving, unwrapped, wrapped
 from tests.node.cluster import run
 
-FAR_S = 9_000_000_000
+DISTANT_FUTURE_S = 9_000_000_000
 """A Unix time in the 23rd century."""
 
 FORMS = {
@@ -219,7 +219,7 @@ class Walk:
             case "HIGH":
                 return rng.choice(["+inf", "2", "(1", "-0.5"])
             case "AT":
-                return str(FAR_S + rng.randint(0, 9))
+                return str(DISTANT_FUTURE_S + rng.randint(0, 9))
             case "NEW":
                 self._last_ms += rng.randint(0, 1)
                 return f"{self._last_ms}-*"
@@ -238,7 +238,7 @@ def comparable(command: Command, reply: Any) -> Any:
     if isinstance(reply, list) and name in ("HTTL", "HPTTL"):
         return [min(ttl, 1) for ttl in reply]
     if isinstance(reply, int) and reply > 0:
-        earliest_fixed = {"EXPIRETIME": FAR_S, "PEXPIRETIME": 1000 * FAR_S}.get(name, 0)
+        earliest_fixed = {"EXPIRETIME": DISTANT_FUTURE_S, "PEXPIRETIME": 1000 * DISTANT_FUTURE_S}.get(name, 0)
         if name in ("TTL", "PTTL") or reply < earliest_fixed:
             return "some time"
     return reply

@@ -11,7 +11,7 @@ from sadik.features.capacity import layout_shortages, memory_for, shortage_of
 from sadik.members.plan import compare
 from sadik.node.usage import Amount, NodeCapacity, Usage
 from tests.commands.nodes import serving
-from tests.features.keyspace.stories import set_properties
+from tests.features.keyspace.scenarios import set_properties
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.cluster import run
 

@@ -74,7 +74,7 @@ def batch_of(twin: Any, case: Case) -> Any:
     return batch
 
 
-def do_own_part(batch: Any, refused: set[int]) -> None:
+def run_local_replica(batch: Any, refused: set[int]) -> None:
     """Simulate the local replica between ``route`` and ``ask``: store a set for each write not refused."""
     offsets = [0]
     for i in range(batch.count):
@@ -94,7 +94,7 @@ def started(
     tally = twin.Tally(batch, case.stops)
     table = view.table(twin, me)
     routed = tally.route(0, batch.count, table, *case.quorums, source, are_updates, *case.next_quorums)
-    do_own_part(batch, case.refused)
+    run_local_replica(batch, case.refused)
     return batch, tally, routed
 
 

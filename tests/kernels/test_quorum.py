@@ -22,7 +22,7 @@ from tests.kernels.quorum_cases import (
     View,
     batch_of,
     check_kernels_count_alike,
-    do_own_part,
+    run_local_replica,
     started,
 )
 
@@ -262,7 +262,7 @@ def test_primaries_are_counted_separately(twin):
     table, batch = simple(twin, [1], reachable=(0, 1, 3))
     tally = twin.Tally(batch, [1])
     assert tally.route(0, 1, table, 1, 2, 0, 2, twin.CLIENT, False) == 0
-    do_own_part(batch, set())
+    run_local_replica(batch, set())
     assert tally.ask() == [
         (twin.WRITE, 1, -1, twin.ALL | twin.PRIMARIES, int32([0])),
         (twin.HINT, 3, 2, twin.ALL, int32([0])),

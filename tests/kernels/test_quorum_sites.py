@@ -28,7 +28,7 @@ def replicas(rng: random.Random, up: set[int], me: int) -> View:
     return view
 
 
-def test_twins_count_sites_alike_beside_stand_ins() -> None:
+def test_twins_count_sites_alike_with_fallbacks() -> None:
     rng = random.Random(0)
     for _ in range(EXAMPLES):
         up = rng.sample(range(NODES), NODES - rng.randint(1, 2))

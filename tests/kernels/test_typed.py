@@ -18,12 +18,12 @@ from sadik.kernels.native import versions
 from sadik.kernels.reference import digest as reference_digest
 from sadik.kernels.reference import typed as reference
 from tests.kernels.typed_cases import NOW, timestamp, typed_sets
-from tests.kernels.version_cases import UINT64_MAX, Value, floors, sets
+from tests.kernels.version_cases import UINT64_MAX, Value, flush_timestamps, sets
 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 
 
-@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
+@given(st.one_of(typed_sets(), sets), flush_timestamps | st.integers(-3, 3).map(timestamp), st.booleans())
 def test_twins_read_alike(data: bytes, flushed_at: int, element: bool) -> None:
     assert native.look(data, flushed_at, NOW, element) == reference.look(data, flushed_at, NOW, element)
     assert native.is_typed(data) == reference.is_typed(data)
@@ -197,7 +197,7 @@ def test_a_set_is_ahead_by_writes_of_one_actor(twin: Any) -> None:
 
 
 @TWINS
-@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
+@given(st.one_of(typed_sets(), sets), flush_timestamps | st.integers(-3, 3).map(timestamp), st.booleans())
 def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, flushed_at: int, element: bool) -> None:
     view = twin.look(data, flushed_at, NOW, element)
     *numbers, start, middle, stop, has_total = twin.glance(data, flushed_at, NOW, element)

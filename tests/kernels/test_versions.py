@@ -20,12 +20,12 @@ from tests.kernels.version_cases import (
     actors,
     content,
     covers,
-    floors,
+    flush_timestamps,
     parts,
     same,
     sets,
-    stamps,
     times,
+    timestamps,
 )
 
 # The format.
@@ -140,7 +140,7 @@ def test_twins_agree_on_any_bytes(noise: bytes, entries: int, values: int) -> No
 # Views.
 
 
-@given(sets, floors, times)
+@given(sets, flush_timestamps, times)
 def test_twins_agree_on_views(data: bytes, flushed_at: int, now_ms: int) -> None:
     """Views are where a wrong value would be served."""
     live = same("siblings", data, flushed_at, now_ms)
@@ -235,7 +235,7 @@ def test_batch_fingerprints_equal_the_single_ones(rows: list[tuple[bytes, bytes]
     assert list(struct.unpack(f"<{len(rows)}Q", found)) == [native.fingerprint(*row) for row in rows]
 
 
-@given(st.lists(st.tuples(st.sampled_from((b"k", b"key", b"key1", b"kex1")), sets), max_size=6), stamps)
+@given(st.lists(st.tuples(st.sampled_from((b"k", b"key", b"key1", b"kex1")), sets), max_size=6), timestamps)
 def test_hidden_elements_are_the_old_ones_of_one_key(rows, cleared_at):
     digests = [bytes([number]) * 16 for number in range(len(rows))]
     lengths = [struct.pack(f"<{len(rows)}I", *(len(row[at]) for row in rows)) for at in (0, 1)]
@@ -279,7 +279,7 @@ def test_fingerprints_refuses_invalid_sets_and_offsets(twin: Any) -> None:
 # Changes.
 
 
-@given(sets, st.one_of(st.none(), covers), actors, stamps, st.binary(max_size=20), st.integers(-1, 2))
+@given(sets, st.one_of(st.none(), covers), actors, timestamps, st.binary(max_size=20), st.integers(-1, 2))
 def test_event_is_discard_and_a_new_dot(
     data: bytes, seen: Any, actor: int, timestamp: int, payload: bytes, flags: int
 ) -> None:
@@ -305,7 +305,7 @@ def test_twins_agree_on_discard(data: bytes, seen: list[tuple[int, int]]) -> Non
     assert native.decode(result)[1] == kept
 
 
-@given(sets, floors)
+@given(sets, flush_timestamps)
 def test_twins_agree_on_prune_and_keep_newest(data: bytes, horizon: int) -> None:
     """Pruning purges tombstones and entries without a value, but never a live value."""
     pruned = same("prune", data, horizon)
@@ -330,7 +330,7 @@ def test_prune_of_an_old_delete_leaves_nothing(twin: Any) -> None:
     assert twin.prune(data, 10) == b""
 
 
-@given(sets, floors)
+@given(sets, flush_timestamps)
 def test_forget_drops_only_entries_without_a_value(data: bytes, horizon: int) -> None:
     """Values and tombstones stay, with their entries. Entries without a value are dropped only if the whole
     set is older than the horizon, because a newer write that some replicas lack may have replaced their
@@ -559,7 +559,7 @@ def test_interleaved_writers_do_not_pile_up_siblings(twin: Any, blind: bool) -> 
 
 
 @TWINS
-@given(sets, actors, stamps, st.integers(0, 2), times, st.binary(max_size=3), st.binary(max_size=3))
+@given(sets, actors, timestamps, st.integers(0, 2), times, st.binary(max_size=3), st.binary(max_size=3))
 def test_a_replacement_is_an_event_that_covers_all(
     twin: Any,
     data: bytes,

@@ -24,8 +24,8 @@ Value = native.Value
 # Few actors and small timestamps, so that sets overlap, plus the ends of the range.
 SHORT_LIVED = [native.ephemeral(actor) for actor in (1, 2)]
 actors = st.one_of(st.integers(0, 4), st.sampled_from([*SHORT_LIVED, 2**63, UINT64_MAX]))
-stamps = st.one_of(st.integers(1, 12), st.sampled_from([2**63, UINT64_MAX]))
-floors = st.one_of(st.integers(0, 14), st.just(UINT64_MAX))
+timestamps = st.one_of(st.integers(1, 12), st.sampled_from([2**63, UINT64_MAX]))
+flush_timestamps = st.one_of(st.integers(0, 14), st.just(UINT64_MAX))
 times = st.one_of(st.just(-1), st.integers(0, 5), st.just(2**63 - 1))
 
 
@@ -55,7 +55,7 @@ def near(seen: int) -> list[int]:
 @st.composite
 def parts(draw: st.DrawFn, entries_max: int = 5) -> tuple[list[tuple[int, int]], list[Any]]:
     """Entries and values of a set: any dots below what is seen may be alive."""
-    entries = sorted(draw(st.dictionaries(actors, stamps, max_size=entries_max)).items())
+    entries = sorted(draw(st.dictionaries(actors, timestamps, max_size=entries_max)).items())
     values = []
     for actor, seen in entries:
         alive = draw(st.integers(0, 15))
@@ -65,7 +65,7 @@ def parts(draw: st.DrawFn, entries_max: int = 5) -> tuple[list[tuple[int, int]],
 
 
 sets = parts().map(lambda pair: native.encode(*pair))
-covers = st.dictionaries(actors, stamps, max_size=4).map(lambda seen: sorted(seen.items()))
+covers = st.dictionaries(actors, timestamps, max_size=4).map(lambda seen: sorted(seen.items()))
 
 
 def outcome(call: Callable[[], Any]) -> Any:

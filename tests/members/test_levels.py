@@ -16,7 +16,7 @@ from sadik.members.membership import REFUSAL_MS
 from sadik.members.proof_record import GossipedProofs
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import Cluster, run
-from tests.node.purging.stories import proving
+from tests.node.purging.scenarios import proving
 
 ADVICE = "stop all nodes and upgrade them together, or do a rolling upgrade to 0.5.0 first"
 

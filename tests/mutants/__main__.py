@@ -70,7 +70,7 @@ def mutants(
 def _description(mutant: Mutant) -> str:
     seeds = [f"{', '.join(mutant.caught_by)} in {', '.join(mutant.profiles)}"] if mutant.caught_by else []
     noticed_by = "; ".join([*seeds, *mutant.claims])
-    return f"{', '.join(mutant.rows)}: {mutant.name}\n  {mutant.story}\n  Noticed by: {noticed_by}"
+    return f"{', '.join(mutant.rows)}: {mutant.name}\n  {mutant.description}\n  Noticed by: {noticed_by}"
 
 
 def _is_noticed(mutant: Mutant, path: str, record: str | None) -> bool:

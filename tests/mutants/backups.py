@@ -14,7 +14,7 @@ from sadik.features.backups import restoring
 from sadik.kernels import typed
 from tests.mutants.mutant import Shim, mutant, replaced
 
-_EVERY_KIND = "test_every_kind_of_record_comes_back_in_each_kind_of_bucket"
+_EVERY_KIND = "test_every_kind_of_record_is_restored_in_each_kind_of_bucket"
 
 
 @mutant("E1", claims=(_EVERY_KIND,))

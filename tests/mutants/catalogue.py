@@ -10,18 +10,18 @@ from tests.mutants import (
     causality,
     coordination,
     disks,
-    exact,
-    forgetting,
+    garbage_collection,
     members,
     metadata,
-    moving,
     promises,
     queues,
     rare_states,
+    rebalancing,
     rebuilding,
     redirects,
     repair,
     sites,
+    strong_consistency,
     transactions,
     types,
 )
@@ -35,13 +35,13 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *repair.MUTANTS,
     *members.MUTANTS,
     *metadata.MUTANTS,
-    *moving.MUTANTS,
-    *forgetting.MUTANTS,
+    *rebalancing.MUTANTS,
+    *garbage_collection.MUTANTS,
     *promises.MUTANTS,
     *sites.MUTANTS,
     *types.MUTANTS,
     *queues.MUTANTS,
-    *exact.MUTANTS,
+    *strong_consistency.MUTANTS,
     *rebuilding.MUTANTS,
     *rare_states.MUTANTS,
     *backups.MUTANTS,
@@ -54,7 +54,7 @@ ROWS: Final = tuple(f"Z{number}" for number in range(1, 27))
 WITHOUT: Final[dict[str, str]] = {
     "Z6": "riak_kv#1754, a PUT that is forwarded twice because nodes disagree on the ring. Sadik cannot have "
     "this bug: a node refuses operations that it does not coordinate, and never forwards them again. "
-    "The node that forwarded them routes them anew. `tests/node/test_cluster_moves.py` tests that.",
+    "The node that forwarded them routes them anew. `tests/node/test_cluster_rebalancing.py` tests that.",
     "Z12": "bitcask#82, a partial merge that drops a tombstone. Simulated runs do not reach the harm: keys "
     "leave an engine only at the end of a night, after which the engine is hardly ever started again. "
     "Hints leave it when they are delivered, and a second delivery harms nobody. "

@@ -43,7 +43,7 @@ def _note_losses(store: Store) -> None:
     "Z2",
     caught_by=("D1", "D2"),
     profiles=("sloppy",),
-    claims=("test_a_fallback_replaces_nothing_that_it_has_handed_over",),
+    claims=("test_fallback_does_not_supersede_values_that_it_has_handed_off",),
 )
 def a_fallback_forgets_its_writes() -> Iterator[None]:
     """riak_kv#679, at a fallback. A fallback delivers its hints and forgets them, with their clock. Its next
@@ -52,7 +52,7 @@ def a_fallback_forgets_its_writes() -> Iterator[None]:
         yield
 
 
-@mutant("Z3", claims=("test_a_write_replaces_nothing_that_was_in_a_lost_record",))
+@mutant("Z3", claims=("test_write_does_not_supersede_the_values_of_a_corrupt_record",))
 def merge_takes_an_error_for_absence() -> Iterator[None]:
     """riak_kv#679, at a merge. A record cannot be read, and the merge of a write from another node treats it
     as absent. No loss is recorded, so the actor stays, and its next write replaces the lost values. Riak had
@@ -193,7 +193,7 @@ def expiry_is_not_looked_at() -> Iterator[None]:
     "D2",
     caught_by=("D2", "Q1"),
     profiles=("updates",),
-    claims=("test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value",),
+    claims=("test_update_through_a_stale_coordinator_uses_the_newest_value",),
 )
 def an_update_is_made_from_a_stale_value() -> Iterator[None]:
     """SETRANGE, GETSET and EXPIRE take the old value from the coordinator's own copy, and replace the

@@ -35,7 +35,7 @@ from tests.node import (
     test_backpressure,
     test_cluster_hints,
     test_cold_reads,
-    test_contexts_and_times,
+    test_contexts_and_ttls,
     test_histories_behind,
     test_layout_steps,
     test_refused_commits,
@@ -44,7 +44,7 @@ from tests.node import (
 )
 from tests.node.data import test_pruning
 from tests.node.purging import test_proofs
-from tests.node.rebalancing import test_moves_of_buckets
+from tests.node.rebalancing import test_random_changes
 from tests.sim import test_doctor, test_one_cluster, test_one_cluster_moves
 from tests.sim.programs import test_operations
 from tests.slow_links import test_stop_hooks
@@ -55,10 +55,10 @@ _SCENARIO_TESTS = {
         test_cold_reads,
         test_histories_behind,
         test_time_passes,
-        test_contexts_and_times,
+        test_contexts_and_ttls,
         test_refused_commits,
         test_refused_members,
-        test_moves_of_buckets,
+        test_random_changes,
         test_round_trips,
         test_accounts_as_a_model,
         test_following_moved,
@@ -94,7 +94,7 @@ _CLAIMS = _SCENARIO_TESTS | {
     )
     for name, value in vars(module).items()
 }
-STORIES = frozenset(_SCENARIO_TESTS)
+SCENARIO_TESTS = frozenset(_SCENARIO_TESTS)
 """Names of the tests that run random scenarios."""
 
 

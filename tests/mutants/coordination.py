@@ -111,7 +111,7 @@ def one_node_counts_as_two() -> Iterator[None]:
     "Q3",
     caught_by=("Q3",),
     profiles=("default", "fallbacks"),
-    claims=("test_a_fallback_is_no_primary",),
+    claims=("test_fallback_does_not_count_towards_pw",),
 )
 def a_fallback_counts_as_a_primary() -> Iterator[None]:
     """PW counts every node that has answered, fallbacks too."""
@@ -126,7 +126,7 @@ def a_fallback_counts_as_a_primary() -> Iterator[None]:
 
 @mutant(
     "Q1",
-    claims=("test_a_read_through_a_node_without_the_key_asks_two_that_have_it",),
+    claims=("test_read_through_a_non_replica_asks_two_replicas",),
 )
 def a_node_without_the_key_votes() -> Iterator[None]:
     """A read goes through a node that holds no replica of the key. The node counts its own empty copy towards
@@ -147,7 +147,7 @@ def a_node_without_the_key_votes() -> Iterator[None]:
 @mutant(
     "Q1",
     "Q4",
-    claims=("test_a_bucket_asks_for_the_quorums_that_it_was_given_last",),
+    claims=("test_write_uses_the_latest_quorum_of_its_bucket",),
 )
 def properties_are_looked_up_once() -> Iterator[None]:
     """A coordinator caches the R and W of a bucket until the layout changes, or a node goes down or comes up.
@@ -177,7 +177,7 @@ def properties_are_looked_up_once() -> Iterator[None]:
     "Q1",
     caught_by=("D3", "D2", "Q1", "Q4", "D5", "D4"),
     profiles=("wide",),
-    claims=("test_a_run_is_answered_when_all_its_coordinators_have_answered",),
+    claims=("test_pipeline_is_answered_once_all_its_coordinators_have_answered",),
 )
 def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
     """The operations of one client go to several coordinators. When the first of them has answered, all
@@ -199,7 +199,7 @@ def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
     "Q1",
     caught_by=("D2", "Q1"),
     profiles=("updates",),
-    claims=("test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value",),
+    claims=("test_update_through_a_stale_coordinator_uses_the_newest_value",),
 )
 def an_update_asks_and_does_not_listen() -> Iterator[None]:
     """The coordinator of an APPEND or SETNX waits for R replicas, and does not merge their answers. It writes

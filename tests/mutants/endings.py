@@ -30,7 +30,7 @@ def an_outdated_expiry_removes_elements() -> Iterator[None]:
 
 
 @contextmanager
-def an_expiry_ends_only_older_stamps() -> Iterator[None]:
+def an_expiry_ends_only_older_timestamps() -> Iterator[None]:
     """The expiry of a key hides only the writes with earlier timestamps. A counter or collection that a node
     with a fast clock has created after that time stays for ever."""
 

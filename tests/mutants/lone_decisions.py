@@ -60,7 +60,7 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
 
 
 @contextmanager
-def a_stand_in_reads_only_its_own_site() -> Iterator[None]:
+def a_fallback_site_reads_only_its_own_replicas() -> Iterator[None]:
     """The fallback site of a lost home ignores a site that has more of the home's writes."""
     with replaced(site_quorums, "is_fallback_quorum", lambda targets, local, sites, ranks: sites != sites):
         yield

@@ -115,9 +115,6 @@ def a_grown_cluster_forgets_the_purges_of_its_first_node() -> Iterator[None]:
         yield
 
 
-MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]
-
-
 @mutant("rolling restarts", claims=("test_simultaneous_hooks_clear_as_many_nodes_as_the_quorums_allow",))
 def stop_hooks_ignore_claims() -> Iterator[None]:
     """A hook counts only the nodes that are cleared already, so hooks that start together all pass."""
@@ -128,3 +125,6 @@ def stop_hooks_ignore_claims() -> Iterator[None]:
 
     with replaced(StopClaims, "stopping", only_cleared):
         yield
+
+
+MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]

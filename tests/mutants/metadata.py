@@ -46,7 +46,7 @@ def a_removal_begins_no_incarnation() -> Iterator[None]:
         yield
 
 
-@mutant("metadata", claims=("test_each_change_is_at_all_nodes_when_it_returns",))
+@mutant("metadata", claims=("test_each_change_has_reached_all_nodes_when_it_returns",))
 def a_change_spreads_only_by_gossip() -> Iterator[None]:
     """A change returns before the other nodes have it, so the next one is checked against a stale record."""
     with replaced(Membership, "changing", lambda self, table, key: nullcontext()):

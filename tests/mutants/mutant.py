@@ -21,7 +21,7 @@ class Mutant:
     Attributes:
         rows: Numbers of historic bugs (``catalogue.ROWS``), or invariants if no such bug is known by name.
         name: The bug in a few words.
-        story: A description of the historic bug, and of the change that reproduces it here.
+        description: A description of the historic bug, and of the change that reproduces it here.
         caught_by: The invariants whose violation counts as catching the mutant.
         profiles: Campaign profiles under which the mutant can do harm, tried in turn; empty if no seed
             reaches it.
@@ -32,7 +32,7 @@ class Mutant:
 
     rows: tuple[str, ...]
     name: str
-    story: str
+    description: str
     caught_by: tuple[str, ...]
     profiles: tuple[str, ...]
     planted: Callable[[], AbstractContextManager[None]]

@@ -49,7 +49,8 @@ PROTOCOLS = {
         "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes,_find_to_mark "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy node/takeover/publishing.py "
         "node/quorums/site_quorums.py::is_fallback_quorum,all_voters",
-        "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",
+        "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py "
+        "slow_links/test_fallback_catch_up.py",
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
     "contexts": Protocol(
@@ -57,7 +58,7 @@ PROTOCOLS = {
         "commands/execution/context_batches.py",
         "node/coordinator/test_context*.py node/coordinator/embedded/test_request_batcher.py "
         "node/coordinator/test_get_and_put.py commands/handlers/test_sadik_commands.py",
-        "node/test_contexts_and_times.py node/test_cold_reads.py api/http/test_application.py",
+        "node/test_contexts_and_ttls.py node/test_cold_reads.py api/http/test_application.py",
     ),
     "cold-reads": Protocol(
         "storage/cold_reads.py node/coordinator/reads/prefetch.py",
@@ -67,7 +68,7 @@ PROTOCOLS = {
     "takeover": Protocol(
         "node/takeover/*.py node/data/fence.py node/coordinator/resume_guard.py",
         "node/takeover/test_*.py",
-        "node/test_sick_node.py",
+        "node/test_degraded_node.py",
     ),
     "conversion": Protocol(
         "features/conversions/*.py",
@@ -108,7 +109,7 @@ PROTOCOLS = {
         "commands/execution/test_admission.py commands/execution/test_admission_control.py "
         "commands/execution/test_request_queue.py "
         "node/test_workers.py node/test_load.py commands/test_connection_state.py",
-        "api/test_overload.py api/test_rights.py api/resp/batching/test_metering.py",
+        "api/test_overload.py api/test_permissions.py api/resp/batching/test_metering.py",
     ),
     "commit-order": Protocol(
         "commands/execution/commit_order.py commands/execution/ordering.py "
@@ -132,8 +133,8 @@ PROTOCOLS = {
         "node/coordinator/**/*.py node/quorums/*.py node/replica/*.py",
         "node/quorums/test_*.py node/replica/test_*.py node/coordinator/**/test_*.py",
         "node/test_wiring.py node/test_replica_turns.py node/test_refused_commits.py "
-        "node/test_cluster_rea*.py node/test_answers_that_count.py node/test_contexts_and_times.py "
-        "node/test_sick_node.py node/test_*_behind.py node/test_cluster_limits.py "
+        "node/test_cluster_rea*.py node/test_atomic_replies.py node/test_contexts_and_ttls.py "
+        "node/test_degraded_node.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py node/takeover/test_failed_updates.py "
         "node/takeover/test_paused_node.py features/consistent/test_batches.py "
         "commands/handlers/test_sadik_commands.py api/http/test_application.py slow_links/test_interfaces.py",
@@ -150,7 +151,7 @@ PROTOCOLS = {
         "node/repair/test_unreadable_records.py node/garbage_collection/test_pruning_rules.py "
         "node/garbage_collection/test_collector.py features/transactions/test_transaction.py "
         "commands/handlers/datatypes/test_counters.py",
-        "commands/test_endings.py commands/handlers/datatypes/test_hash_expiry.py "
+        "commands/test_expiry_and_eviction_events.py commands/handlers/datatypes/test_hash_expiry.py "
         "commands/execution/test_memory_limit.py "
         "node/buckets/test_resolving.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py features/collections/test_endings.py types/test_model.py",
@@ -159,7 +160,7 @@ PROTOCOLS = {
         "members/metadata.py members/membership.py::changing node/buckets/merging.py "
         "node/keyspace/property_changes.py::change,set_properties features/access/users.py "
         "features/cluster_settings.py",
-        "node/buckets/test_merging.py node/buckets/test_bucket_lives.py features/access/test_users.py",
+        "node/buckets/test_merging.py node/buckets/test_bucket_lifecycle.py features/access/test_users.py",
         "features/operations/test_metadata_changes.py",
     ),
     "buckets": Protocol(
@@ -170,13 +171,13 @@ PROTOCOLS = {
     "repair": Protocol(
         "node/repair/**/*.py",
         "node/repair/**/test_*.py node/rebalancing/test_refill*.py",
-        "node/test_moves_hints.py node/coordinator/test_fallback.py node/rebalancing/test_c*.py "
+        "node/test_rebalancing_hints.py node/coordinator/test_fallback.py node/rebalancing/test_c*.py "
         "node/test_cluster_hints.py node/purging/test_partial.py",
     ),
     "rebalancing": Protocol(
         "node/rebalancing/*.py",
         "node/rebalancing/test_*.py",
-        "node/test_moves_hints.py features/operations/test_rebalancing.py node/test_layout_*.py",
+        "node/test_rebalancing_hints.py features/operations/test_rebalancing.py node/test_layout_*.py",
     ),
     "keyspace": Protocol(
         "node/keyspace/*.py",
@@ -193,7 +194,7 @@ PROTOCOLS = {
         "node/*.py",
         "node/test_cluster_state.py node/test_workers.py node/test_identity.py node/test_node.py "
         "node/test_wiring.py node/test_embedded.py",
-        "node/test_old_copies.py node/test_sick_node.py node/test_cluster_ready.py "
+        "node/test_old_copies.py node/test_degraded_node.py node/test_cluster_ready.py "
         "node/test_refused_members.py node/test_policies.py node/rebalancing/test_refills.py",
     ),
 }

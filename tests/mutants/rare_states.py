@@ -22,10 +22,10 @@ from sadik.storage.engine import PackedScan
 from sadik.storage.full_scan import LogScan
 from tests.mutants.mutant import mutant, replaced
 
-_REBALANCING = "test_each_bucket_is_whole_where_it_belongs_after_a_move"
-_BACKUPS = "test_a_restored_cluster_reads_as_the_one_that_was_backed_up"
-_USERS = "test_each_credential_opens_what_its_user_may_do_now"
-_SITES = "test_twins_count_sites_alike_beside_stand_ins"
+_REBALANCING = "test_each_bucket_is_complete_on_its_primaries_after_rebalancing"
+_BACKUPS = "test_restored_cluster_returns_the_same_reads_as_the_original"
+_USERS = "test_each_credential_grants_its_users_current_permissions"
+_SITES = "test_twins_count_sites_alike_with_fallbacks"
 
 
 @mutant("E2", caught_by=("E1", "E2", "C1"), profiles=("ages",))
@@ -180,14 +180,14 @@ def a_warm_write_overtakes_a_cold_one() -> Iterator[None]:
         yield
 
 
-@mutant("cold reads", claims=("test_a_replica_answers_other_reads_while_its_disk_works",))
+@mutant("cold reads", claims=("test_replica_answers_other_reads_during_a_disk_read",))
 def a_cold_record_counts_as_unreadable() -> Iterator[None]:
     """The engine does not report that it has skipped a cold record, and treats the record as corrupt."""
     with replaced(ColdReads, "raise_missing", lambda self: None):
         yield
 
 
-@mutant("C1", claims=("test_trees_are_right_after_writes_during_their_scan",))
+@mutant("C1", claims=("test_trees_are_correct_after_writes_during_their_scan",))
 def a_write_counts_before_the_scan_has_passed_its_key() -> Iterator[None]:
     """A write during the scan updates the Merkle trees, and the scan counts its record a second time."""
     with replaced(LogScan, "are_ahead", lambda self, digests: bytes(len(digests) // 16)):

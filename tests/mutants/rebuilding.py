@@ -24,12 +24,12 @@ from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
 
-_BEHIND = "test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it"
-_ANEW = "test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this"
-_TIME = "test_answers_change_at_the_end_of_a_key_and_at_no_other_time"
-_CONTEXTS = "test_each_value_is_there_until_its_time_or_a_write_that_has_seen_it"
-_COMMITS = "test_what_was_refused_at_the_last_moment_is_not_seen"
-_MEMBERS = "test_refused_members_are_not_in_the_whole"
+_BEHIND = "test_node_that_missed_the_last_writes_replies_like_an_up_to_date_one"
+_ANEW = "test_recreated_collection_has_no_old_element_at_a_node_that_missed_it"
+_TIME = "test_replies_change_when_a_key_expires_and_at_no_other_time"
+_CONTEXTS = "test_each_value_lives_until_it_expires_or_a_write_supersedes_it"
+_COMMITS = "test_refused_commit_leaves_no_visible_effect"
+_MEMBERS = "test_members_of_refused_commands_are_not_in_the_collection"
 
 
 @mutant("E2", claims=(_BEHIND,))

@@ -146,7 +146,7 @@ def exchange_skips_a_leaf() -> Iterator[None]:
 
 @mutant(
     "H1",
-    claims=("test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too",),
+    claims=("test_write_to_a_hint_during_its_delivery_is_delivered_too",),
 )
 def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
     """A write is merged into a hint that is being delivered. The target confirms the older part, and the

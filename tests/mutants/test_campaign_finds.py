@@ -22,7 +22,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
     ("bug", "law", "workload", "act"),
     [
         (endings.an_outdated_expiry_removes_elements, Law.KEPT, "sessions", "rolling_restart"),
-        (endings.an_expiry_ends_only_older_stamps, Law.ENDS, "limiters", ""),
+        (endings.an_expiry_ends_only_older_timestamps, Law.ENDS, "limiters", ""),
         (endings.a_hidden_element_waits_for_its_key, Law.KEPT, "carts", ""),
         (endings.a_series_is_not_backdated, Law.ORDER, "counters", ""),
         (endings.the_dot_of_an_increment_is_not_backdated, Law.ORDER, "counters", ""),
@@ -31,7 +31,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
         (lone_decisions.a_takeover_raises_no_fence, Law.KEPT, "journals", ""),
         (lone_decisions.a_node_behind_a_broken_link_counts_as_down, Law.ORDER, "counters", "break_links"),
         (lone_decisions.a_paused_node_runs_old_input, Law.GONE, "orders", "pause"),
-        (lone_decisions.a_stand_in_reads_only_its_own_site, Law.KEPT, "tickets", "lose_home"),
+        (lone_decisions.a_fallback_site_reads_only_its_own_replicas, Law.KEPT, "tickets", "lose_home"),
         (members.a_founder_ignores_its_former_peers.planted, Law.NO_TRAP, "archive", "wipe_founder"),
         (members.a_forced_revert_needs_a_majority.planted, Law.NO_TRAP, "archive", "lose_newcomer"),
         (

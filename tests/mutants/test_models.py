@@ -100,12 +100,12 @@ CASES: list[tuple[str, Scenario, set[str]]] = [
 
 
 @cache
-def run_of(story: Scenario, bug: str = "") -> History:
-    shape = steady(nodes=3, sync="interval" if story is the_power_fails_between_two_reads else "always")
+def run_of(scenario: Scenario, bug: str = "") -> History:
+    shape = steady(nodes=3, sync="interval" if scenario is the_power_fails_between_two_reads else "always")
     # A cluster is formed once, and the shipped code must do that.
     formed_disks(shape)
     with by_name(bug).planted() if bug else nullcontext(), recording() as runs:
-        measure(story, shape, link=Constant(1), sync=Constant(2))
+        measure(scenario, shape, link=Constant(1), sync=Constant(2))
     return runs[0]
 
 
@@ -154,5 +154,5 @@ def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tm
 
 def test_the_list_describes_planted_and_unplanted_bugs() -> None:
     bug, listed = by_name("a read is answered too early"), CliRunner().invoke(mutants, ["--list"]).output
-    assert f"{bug.name}\n  {bug.story}\n  Noticed by: {bug.caught_by[0]}" in listed
+    assert f"{bug.name}\n  {bug.description}\n  Noticed by: {bug.caught_by[0]}" in listed
     assert "Z6: not planted" in listed

@@ -13,15 +13,15 @@ import pytest
 from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from tests.mutants.catalogue import MUTANTS, ROWS, WITHOUT, by_name, chosen
-from tests.mutants.claims import STORIES, broken_claims
+from tests.mutants.claims import SCENARIO_TESTS, broken_claims
 from tests.mutants.hunt import hunt, run_mutated
 from tests.mutants.mutant import Mutant, replaced
 
 ROOT = Path(__file__).resolve().parents[2]
 FAST = [mutant for mutant in MUTANTS if mutant.fast]
 FAST_SEEDS = 20
-CLAIMED = [mutant for mutant in MUTANTS if mutant.claims and not STORIES.intersection(mutant.claims)]
-CAUGHT_BY_SCENARIOS = [mutant for mutant in MUTANTS if STORIES.intersection(mutant.claims)]
+CLAIMED = [mutant for mutant in MUTANTS if mutant.claims and not SCENARIO_TESTS.intersection(mutant.claims)]
+CAUGHT_BY_SCENARIOS = [mutant for mutant in MUTANTS if SCENARIO_TESTS.intersection(mutant.claims)]
 SLOW = (
     "writes reach one of two layouts",
     "hints go to a node that has left",
@@ -47,7 +47,7 @@ def test_every_historic_bug_has_a_mutant_or_a_reason() -> None:
 
 def test_mutants_have_unique_names_a_description_and_a_row() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
-    assert all(mutant.story and mutant.rows for mutant in MUTANTS)
+    assert all(mutant.description and mutant.rows for mutant in MUTANTS)
 
 
 def test_mutants_are_chosen_by_name_or_row() -> None:

@@ -10,7 +10,7 @@ from sadik.features.transactions.quorum import QuorumReplication
 from sadik.features.transactions.transaction import Transaction
 from tests.mutants.mutant import mutant, overridden
 
-_BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value"
+_BEHIND = "test_update_through_a_stale_coordinator_uses_the_newest_value"
 
 
 @mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
@@ -20,7 +20,7 @@ def a_transaction_asks_nobody() -> Iterator[None]:
         yield
 
 
-@mutant("Q1", claims=("test_a_script_asks_for_a_key_that_it_finds_in_its_second_run",))
+@mutant("Q1", claims=("test_script_does_a_quorum_read_of_a_key_that_it_finds_in_its_second_run",))
 def a_transaction_asks_only_once() -> Iterator[None]:
     """The answers of a quorum read make a script use another key, which gets no quorum read."""
     with _asking_until(1):
@@ -50,7 +50,7 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
         yield
 
 
-@mutant("D2", claims=("test_an_update_that_comes_while_another_one_asks_follows_it",))
+@mutant("D2", claims=("test_update_that_arrives_during_the_read_of_another_is_applied_after_it",))
 def a_transaction_is_not_validated() -> Iterator[None]:
     """A key is written during a transaction's quorum read. The transaction commits what it has computed from
     the older value, so one of two updates is lost."""

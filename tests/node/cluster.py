@@ -186,7 +186,7 @@ class Request:
                 self.replies[index] = Reply(status, value, error)
 
 
-class Life:
+class RunningNode:
     """One run of a node, from its start to its stop or crash."""
 
     def __init__(
@@ -242,7 +242,7 @@ class Cluster:
         self.names = [f"n{number + 1}" for number in range(count)]
         self.loop = asyncio.get_running_loop()
         self.network = ScriptedNetwork()
-        self.lives: dict[str, Life] = {}
+        self.running: dict[str, RunningNode] = {}
         self.disks: dict[str, SimFiles] = {}
         self.engines: dict[str, FaultyMemory] = {}
         self.hint_engines: dict[str, FaultyMemory] = {}
@@ -302,7 +302,7 @@ class Cluster:
         self.loop.set_exception_handler(lambda _, context: self.failures.append(context))
         for name in self.names:
             await self.open(name)
-        first = self.lives[self.names[0]].node
+        first = self.running[self.names[0]].node
         if len(self.names) > 1:
             await self.wait_until(lambda: self.is_linked(), "the nodes meet")
             if joining := self.names[1 : len(self.names) - self._spares]:
@@ -319,7 +319,7 @@ class Cluster:
 
     async def open(self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0) -> FullNode:
         """Start a node on its disk, or on ``files``. On an empty disk it gets a new identity record."""
-        assert name not in self.lives
+        assert name not in self.running
         config = self.configs[name]
         self._runs += 1
         entropy = SeededEntropy(1000 * self._seed + self._runs)
@@ -349,7 +349,7 @@ class Cluster:
         node = self._node_class.open(config, environment, (self._birth(config, clock, entropy), {}))
         if self._founder is None:
             self._founder = node.identity
-        self.lives[name] = Life(node, mortal, disk, clock, worker)
+        self.running[name] = RunningNode(node, mortal, disk, clock, worker)
         address = await node.listen()
         node.start(peer=str(address))
         return node
@@ -391,7 +391,7 @@ class Cluster:
 
     def crash(self, name: str) -> SimFiles:
         """Kill a node's process now. Return its disk in the state that a killed process leaves."""
-        process = self.lives.pop(name)
+        process = self.running.pop(name)
         process.files.dead = True
         process.disk.kill()
         self.network.crash(name)
@@ -419,7 +419,7 @@ class Cluster:
 
     async def stop(self, name: str) -> None:
         """Stop a node cleanly."""
-        await self.lives.pop(name).node.close()
+        await self.running.pop(name).node.close()
 
     async def terminate(self, name: str, grace_s: float = 1.0) -> None:
         """Shut a node down as after SIGTERM, in the order of ``api/process.py``."""
@@ -436,8 +436,8 @@ class Cluster:
         """Stop all nodes, and check that the event loop saw no unhandled exception."""
         self.delay = None
         self.network.heal()
-        for name in list(self.lives):
-            process = self.lives[name]
+        for name in list(self.running):
+            process = self.running[name]
             if process.server is not None:
                 await process.server.stop(0)
             await self.stop(name)
@@ -466,7 +466,7 @@ class Cluster:
 
     def sees(self, observer: str, other: str) -> bool:
         """Whether a running node considers another node to be up."""
-        if observer not in self.lives:
+        if observer not in self.running:
             return False
         view = self.node(observer).members.view
         return NodeId(other) in view.nodes and view.up[view.nodes.index(NodeId(other))]
@@ -475,38 +475,38 @@ class Cluster:
         """Whether every live node has links to all others."""
         return all(
             process.node.transport.is_up(NodeId(other), lane)
-            for name, process in self.lives.items()
-            for other in self.lives
+            for name, process in self.running.items()
+            for other in self.running
             if other != name
             for lane in (0, 1)
         )
 
     def is_agreed(self) -> bool:
         """Whether live nodes have links to each other and one layout, and know who is down."""
-        if len({process.node.members.state.layout.digest for process in self.lives.values()}) > 1:
+        if len({process.node.members.state.layout.digest for process in self.running.values()}) > 1:
             return False
         return self.is_linked() and all(
-            up == (node in self.lives)
-            for process in self.lives.values()
+            up == (node in self.running)
+            for process in self.running.values()
             for node, up in zip(process.node.members.view.nodes, process.node.members.view.up, strict=True)
         )
 
     def is_settled(self) -> bool:
         """Whether ``is_agreed`` holds and no rebalancing is in progress."""
-        layouts = (process.node.members.state.layout for process in self.lives.values())
+        layouts = (process.node.members.state.layout for process in self.running.values())
         return all(layout.is_settled for layout in layouts) and self.is_agreed()
 
     def is_demoted(self, name: str) -> bool:
         """Whether any live node has demoted this node."""
-        return any(name in process.node.takeover.reasons() for process in self.lives.values())
+        return any(name in process.node.takeover.reasons() for process in self.running.values())
 
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
-        routes = [process.node.batches.routes for process in self.lives.values()]
-        return not any(route.inputs.demoted & self.lives.keys() or route.earlier for route in routes)
+        routes = [process.node.batches.routes for process in self.running.values()]
+        return not any(route.inputs.demoted & self.running.keys() or route.earlier for route in routes)
 
     @asynccontextmanager
-    async def aside(self, *names: str) -> AsyncIterator[None]:
+    async def demoting(self, *names: str) -> AsyncIterator[None]:
         """Demote some nodes for the duration of the block. They remain replicas."""
         for name in names:
             self.node(name).health.mark_stopping()
@@ -540,7 +540,7 @@ class Cluster:
     # Requests.
 
     def node(self, name: str) -> FullNode:
-        return self.lives[name].node
+        return self.running[name].node
 
     def submit(
         self,
@@ -703,7 +703,7 @@ class Cluster:
 
     async def repair(self, *names: str) -> None:
         """Run a complete round of anti-entropy on these nodes, by default all."""
-        for name in names or list(self.lives):
+        for name in names or list(self.running):
             exchange = self.node(name).anti_entropy
             unbuilt = 1
             while unbuilt:
@@ -730,18 +730,18 @@ class Cluster:
 
     def server(self, name: str) -> RespServer:
         """Return a node's RESP server. From the first call on, all running nodes serve commands."""
-        for process in self.lives.values():
+        for process in self.running.values():
             if process.server is None:
                 process.server = self._serve(process)
-        server = self.lives[name].server
+        server = self.running[name].server
         assert server is not None
         return server
 
-    def _serve(self, life: Life) -> RespServer:
+    def _serve(self, instance: RunningNode) -> RespServer:
         if self._has_limits:
-            life.quotas = Quotas(life.node, life.node.users, Registry())
-            life.quotas.start()
-        return resp_server(life.node, life.clock, life.node.identity.node_id, life.quotas)
+            instance.quotas = Quotas(instance.node, instance.node.users, Registry())
+            instance.quotas.start()
+        return resp_server(instance.node, instance.clock, instance.node.identity.node_id, instance.quotas)
 
     async def settle(self) -> None:
         """Heal the network, and let hinted handoff and one round of anti-entropy make all replicas equal."""
@@ -760,7 +760,7 @@ class Cluster:
 
     def set_clocks(self, hours: float) -> None:
         """Set all wall clocks ``hours`` ahead of virtual time."""
-        for process in self.lives.values():
+        for process in self.running.values():
             process.clock.offset_ms = int(hours * 3_600_000)
 
     async def collect(self, hours: float) -> None:
@@ -768,14 +768,14 @@ class Cluster:
 
         The clocks advance in steps with a collection each, because a node takes one big jump for a pause.
         """
-        process = next(iter(self.lives.values()))
+        process = next(iter(self.running.values()))
         passed = process.clock.offset_ms / 3_600_000
         while passed < hours:
             passed = min(hours, passed + 0.25)
             self.set_clocks(passed)
-            for process in self.lives.values():
+            for process in self.running.values():
                 process.node.collect()
-        for process in self.lives.values():
+        for process in self.running.values():
             await self.wait_until(lambda node=process.node: not node.collect(), within_s=200)  # type: ignore[misc]
 
     # Inspecting and manipulating replicas.
@@ -785,7 +785,7 @@ class Cluster:
 
     def preference(self, key: bytes, bucket: bytes = BUCKET) -> list[str]:
         """Return a key's preference list of all nodes, with its N primaries first."""
-        view = next(iter(self.lives.values())).node.members.view
+        view = next(iter(self.running.values())).node.members.view
         partition = view.partition_of(self.digest(key, bucket))
         return [str(node) for node in view.preference(partition, len(view.nodes))]
 
@@ -882,8 +882,8 @@ class Cluster:
 
     def differences(self) -> list[str]:
         """Describe the keys on which the live primaries disagree."""
-        held = {name: self.local_replica(name) for name in self.lives}
-        view = next(iter(self.lives.values())).node.members.view
+        held = {name: self.local_replica(name) for name in self.running}
+        view = next(iter(self.running.values())).node.members.view
         found = []
         for key in sorted({key for holding in held.values() for key in holding}):
             primaries = view.preference(view.partition_of(key), view.effective_n(3))
@@ -900,7 +900,7 @@ class Cluster:
 
     def no_hints(self) -> bool:
         """Whether no node has a pending hint."""
-        return not any(self.hints(name) for name in self.lives)
+        return not any(self.hints(name) for name in self.running)
 
 
 class Ledger:
@@ -911,7 +911,7 @@ class Ledger:
 
     def look(self, cluster: Cluster) -> None:
         """Record and check the dots that all nodes hold now, including those in hints."""
-        for name in cluster.lives:
+        for name in cluster.running:
             node = cluster.node(name)
             held = cluster.local_replica(name)
             sets = list(held.items()) + list(zip(held, node.hints.sets_for(list(held)), strict=True))
@@ -948,7 +948,7 @@ def _split(options: dict[str, Any]) -> dict[str, Any]:
     return {"bucket": bucket, "options": RequestOptions(**options) if options else None}
 
 
-async def _close_crashed(process: Life) -> None:
+async def _close_crashed(process: RunningNode) -> None:
     if process.server is not None:
         with contextlib.suppress(Exception):
             await process.server.stop(0)

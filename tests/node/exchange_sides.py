@@ -39,7 +39,7 @@ from tests.clocks import NOON, HandClock
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.store import build_trees
 
-STAMP = NOON << 16
+BASE_TIMESTAMP = NOON << 16
 BUCKET = b"three"
 LAST = b"\xff" * 16
 PEER = NodeId("peer")
@@ -111,12 +111,12 @@ def name_of(key: int, bucket: bytes = BUCKET) -> bytes:
 
 
 def value(actor: int, timestamp: int, payload: bytes = b"x", *, flags: int = 0) -> versions.Value:
-    return versions.Value(actor, STAMP + timestamp, flags, 0, -1, b"", payload)
+    return versions.Value(actor, BASE_TIMESTAMP + timestamp, flags, 0, -1, b"", payload)
 
 
-def one(actor: int, timestamp: int, payload: bytes = b"x") -> bytes:
+def single_value(actor: int, timestamp: int, payload: bytes = b"x") -> bytes:
     """A version set of one value."""
-    return versions.encode([(actor, STAMP + timestamp)], [value(actor, timestamp, payload)])
+    return versions.encode([(actor, BASE_TIMESTAMP + timestamp)], [value(actor, timestamp, payload)])
 
 
 class Side:
@@ -175,7 +175,7 @@ class Side:
         numbers = list(keys)
         for at in range(0, len(numbers), 1000):
             part = numbers[at : at + 1000]
-            self.merge([(address(key), name_of(key), one(1, key, payload)) for key in part])
+            self.merge([(address(key), name_of(key), single_value(1, key, payload)) for key in part])
 
     def lose(self, key: int) -> None:
         """Remove a record from the engine and the trees, as after a restart with a lost log tail."""
@@ -203,7 +203,7 @@ class Side:
         return self.trees.roots(n, array("I", range(self.trees.partitions)))
 
 
-class Talk:
+class DirectExchange:
     """An exchange from ``asker`` to ``asked``.
 
     It records all messages in order in ``payloads``, and the asker's requests separately.
@@ -218,7 +218,7 @@ class Talk:
         self.asker = asker
         self.asked = asked
         self.payloads: list[bytes] = []
-        self.questions: list[bytes] = []
+        self.requests: list[bytes] = []
         self.pauses = 0
         self.pages: PageCopier | None = None
         self.pushed: list[bytes] = []
@@ -246,7 +246,7 @@ class Talk:
 
     async def _call(self, payload: bytes) -> bytes:
         reply = self.asked.answers.answer(decode_exchange_request(payload))
-        self.questions.append(payload)
+        self.requests.append(payload)
         self.payloads += [payload, reply]
         return self.distort(reply)
 
@@ -266,13 +266,13 @@ class Talk:
 
 def deleted(actor: int, timestamp: int) -> bytes:
     return versions.encode(
-        [(actor, STAMP + timestamp)], [value(actor, timestamp, b"", flags=versions.TOMBSTONE)]
+        [(actor, BASE_TIMESTAMP + timestamp)], [value(actor, timestamp, b"", flags=versions.TOMBSTONE)]
     )
 
 
 def seen_only(actor: int, timestamp: int) -> bytes:
     """The version set that garbage collection leaves of an expired value."""
-    return versions.encode([(actor, STAMP + timestamp)], [])
+    return versions.encode([(actor, BASE_TIMESTAMP + timestamp)], [])
 
 
 def mutations(reply: bytes, draw: st.DataObject) -> bytes:
@@ -305,13 +305,13 @@ def varied() -> tuple[Side, Side]:
     left, right = Side(1, partition_bits=1), Side(2, partition_bits=1)
     for side in (left, right):
         side.fill(range(20))
-    left.put(1, one(2, 50))
-    right.put(1, one(3, 50))
+    left.put(1, single_value(2, 50))
+    right.put(1, single_value(3, 50))
     right.put(2, deleted(2, 50))
-    right.put(30, one(1, 30))
-    left.put(31, one(1, 31))
+    right.put(30, single_value(1, 30))
+    left.put(31, single_value(1, 31))
     right.put(32, seen_only(1, 32))
-    left.put(32, one(1, 32))
+    left.put(32, single_value(1, 32))
     right.engine.corrupt = {address(3)}
     right.trees.rebuild()
     right.build()

@@ -29,6 +29,6 @@ def put_behind(cluster: Cluster, key: bytes, stored: bytes) -> None:
         cluster.put(name, key, stored)
 
 
-def recent_stamp(cluster: Cluster) -> int:
+def recent_timestamp(cluster: Cluster) -> int:
     """A timestamp from 10 ms ago."""
-    return cluster.lives["n1"].clock.wall_ms() - 10 << 16
+    return cluster.running["n1"].clock.wall_ms() - 10 << 16

@@ -78,7 +78,7 @@ def add(store: Store, key: bytes, kind: int, members: dict[bytes, bytes]) -> Non
     store.commit(found.values())
 
 
-def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> PendingBatch:
+def pending_batch_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> PendingBatch:
     """A batch that this node has applied locally. The keys in ``stored`` had a value before."""
     store = store_of(HandClock())
     for key in stored:
@@ -110,7 +110,7 @@ def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:
     return records
 
 
-def separate_store(count: int) -> list[Store]:
+def separate_stores(count: int) -> list[Store]:
     """The stores of several nodes, each with its own actor."""
     stores = [store_of(HandClock()) for _ in range(count)]
     for number, store in enumerate(stores):

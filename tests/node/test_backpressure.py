@@ -34,7 +34,7 @@ async def overwrite(cluster, rounds):
 def test_writers_wait_for_a_slow_disk_only_while_compaction_is_behind(nodes, mode):
     async def scenario():
         async with Cluster(nodes, engine="log", storage={**STORAGE, "sync": mode}, limits=LIMITS) as cluster:
-            cluster.lives[cluster.names[-1]].worker.delay_s = SYNC_S
+            cluster.running[cluster.names[-1]].worker.delay_s = SYNC_S
             # Idle compaction looks for work once a second, so it must have begun before the measurement.
             await overwrite(cluster, 100)
             await cluster.pass_s(1)
@@ -54,7 +54,7 @@ def test_writers_do_not_wait_for_the_compaction_of_a_mass_delete():
         async with Cluster(
             1, engine="log", storage={**STORAGE, "sync": "interval"}, limits=LIMITS
         ) as cluster:
-            cluster.lives["n1"].worker.delay_s = SYNC_S
+            cluster.running["n1"].worker.delay_s = SYNC_S
             for value in (bytes(VALUE_BYTES), b""):
                 await cluster.pass_s(2)
                 for key in random.Random(len(value)).sample(range(KEYS), KEYS):

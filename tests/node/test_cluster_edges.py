@@ -184,7 +184,7 @@ def test_hints_are_delivered_to_a_node_with_slow_fsync() -> None:
             await cluster.kill(order[0])
             assert (await cluster.set(order[1], KEY, b"v")).ok
             await cluster.restart(order[0], agreed=False)
-            cluster.lives[order[0]].worker.delay_s = 6.0
+            cluster.running[order[0]].worker.delay_s = 6.0
             await cluster.wait_until(cluster.is_agreed)
 
             async def write() -> None:

@@ -24,9 +24,9 @@ from tests.node.cluster import (
     SET,
     Cluster,
     Ledger,
-    Life,
     Operation,
     Request,
+    RunningNode,
     run,
 )
 
@@ -201,7 +201,7 @@ class History:
 class Pending(NamedTuple):
     """A batch that was submitted, with (key, value) of its writes."""
 
-    life: Life
+    life: RunningNode
     request: Request
     operations: list[Operation]
     notes: list[tuple[bytes, bytes]]
@@ -226,7 +226,7 @@ class Campaign:
         self.plain = [b"plain-%d" % number for number in range(4)]
         self.exact = [b"exact-%d" % number for number in range(4)]
         self._open: list[Pending] = []
-        self._clients: dict[asyncio.Task[None], Life] = {}
+        self._clients: dict[asyncio.Task[None], RunningNode] = {}
         self._begun: dict[bytes, list[bytes]] = {}
         self._number = 0
         self._down = ""
@@ -250,14 +250,14 @@ class Campaign:
             notes.append((key, value))
             self._begun.setdefault(key, []).append(value)
         self._open.append(
-            Pending(self._cluster.lives[name], self._cluster.submit(name, operations), operations, notes)
+            Pending(self._cluster.running[name], self._cluster.submit(name, operations), operations, notes)
         )
 
     def _begin(self, name: str, key: bytes, *, blind: float = 0.4) -> None:
-        coroutine = self.client(self._cluster.lives[name], self._cluster.plain(name), key, blind)
-        self._clients[self._cluster.loop.create_task(coroutine)] = self._cluster.lives[name]
+        coroutine = self.client(self._cluster.running[name], self._cluster.plain(name), key, blind)
+        self._clients[self._cluster.loop.create_task(coroutine)] = self._cluster.running[name]
 
-    async def client(self, life: Life, values: SiblingValues, key: bytes, blind: float) -> None:
+    async def client(self, life: RunningNode, values: SiblingValues, key: bytes, blind: float) -> None:
         """Read a key and write it with the context. With the probability ``blind``, skip the read."""
         value = self._value()
         options = RequestOptions(timeout_ms=600)
@@ -354,7 +354,7 @@ class Campaign:
         cluster, rng = self._cluster, self.rng
         cluster.delay = lambda: rng.choice((0.0, 0.0002, 0.001, 0.005))
         for _ in range(steps):
-            live = sorted(cluster.lives)
+            live = sorted(cluster.running)
             for _ in range(rng.randint(1, 3)):
                 self.submit(rng.choice(live))
             for _ in range(rng.randint(0, 3)):

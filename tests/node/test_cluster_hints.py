@@ -465,7 +465,7 @@ def test_missed_pw_error_counts_primaries_and_not_replicas() -> None:
             key = b"k"
             first, second, third, *_ = cluster.preference(key)
             await cluster.kill(third)
-            cluster.lives[second].worker.delay_s = 3.0
+            cluster.running[second].worker.delay_s = 3.0
             reply = await cluster.set(first, key, b"v", w=2, pw=2, timeout_ms=400)
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
@@ -482,7 +482,7 @@ def test_write_to_slow_replicas_times_out_with_an_unknown_outcome() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             for name in ("n2", "n3"):
-                cluster.lives[name].worker.delay_s = 3.0
+                cluster.running[name].worker.delay_s = 3.0
             began_s = cluster.loop.time()
             reply = await cluster.set("n1", b"k", b"v", timeout_ms=400)
             assert 0.35 < cluster.loop.time() - began_s < 0.6
@@ -491,7 +491,7 @@ def test_write_to_slow_replicas_times_out_with_an_unknown_outcome() -> None:
             assert ("n2", "it did not answer in time") in reply.error.reasons
             assert (await cluster.get("n1", b"k")).value == b"v"
             for name in ("n2", "n3"):
-                cluster.lives[name].worker.delay_s = 0.0
+                cluster.running[name].worker.delay_s = 0.0
             await cluster.wait_until(cluster.no_hints)
             assert cluster.equal()
 
@@ -505,7 +505,7 @@ def test_each_batch_has_its_own_deadline_whatever_their_order() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             for name in ("n2", "n3"):
-                cluster.lives[name].worker.delay_s = 3.0
+                cluster.running[name].worker.delay_s = 3.0
             began_s = cluster.loop.time()
             ended_s: dict[int, float] = {}
 
@@ -529,16 +529,16 @@ def test_sync_always_acknowledges_only_after_w_fsyncs() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             for name in cluster.names:
-                cluster.lives[name].worker.delay_s = 0.1
+                cluster.running[name].worker.delay_s = 0.1
             request = cluster.submit("n1", [(SET, b"k", b"v")])
             await cluster.pass_s(0.08)
             assert not request.done
             (reply,) = await cluster.answer(request)
             assert reply.ok
-            cluster.lives["n1"].worker.delay_s = 5.0
+            cluster.running["n1"].worker.delay_s = 5.0
             (reply,) = await cluster.answer(cluster.submit("n1", [(SET, b"k", b"w")]))
             assert reply.ok, "two others are W"
-            cluster.lives["n1"].worker.delay_s = 0.0
+            cluster.running["n1"].worker.delay_s = 0.0
 
     run(scenario())
 
@@ -640,7 +640,7 @@ def test_timestamps_too_far_ahead_are_rejected_and_the_error_names_the_clock() -
 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
-            cluster.lives["n1"].clock.offset_ms = 2000
+            cluster.running["n1"].clock.offset_ms = 2000
             reply = await cluster.set("n1", b"k", b"ahead")
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
@@ -649,7 +649,7 @@ def test_timestamps_too_far_ahead_are_rejected_and_the_error_names_the_clock() -
             assert "ms ahead of those of the other nodes" in reason
             assert cluster.holds("n2", b"k") == cluster.holds("n3", b"k") == b""
             assert (await cluster.set("n2", b"k", b"right")).ok
-            cluster.lives["n1"].clock.offset_ms = 0
+            cluster.running["n1"].clock.offset_ms = 0
             await cluster.pass_s(2.5)
             await cluster.settle()
             assert set(cluster.values("n2", b"k")) == {b"ahead", b"right"}

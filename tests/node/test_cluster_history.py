@@ -45,7 +45,7 @@ async def loses(cluster: Cluster, name: str, how: str, last: bytes) -> None:
     """Make a node lose its copy of a key whose last value is ``last``."""
     match how:
         case "rot":
-            corrupt_copies(cluster.lives[name].disk, last)
+            corrupt_copies(cluster.running[name].disk, last)
         case "wiped disk":
             cluster.crash(name)
             await cluster.restart(name, files=SimFiles())
@@ -117,7 +117,7 @@ def test_z2_value_restored_from_a_fallback_brings_no_old_vector_clock_back(how: 
             ledger.look(cluster)
             # A loses the key, and reaches only the fallbacks.
             if how == "rot":
-                corrupt_copies(cluster.lives[a].disk, b"third")
+                corrupt_copies(cluster.running[a].disk, b"third")
             else:
                 cluster.crash(a)
             cluster.network.heal()
@@ -160,7 +160,7 @@ def test_z3_merge_does_not_treat_an_unreadable_record_as_absent() -> None:
             # Only B and C get this write.
             assert (await cluster.set(b, KEY, b"acknowledged")).ok
             ledger.look(cluster)
-            corrupt_copies(cluster.lives[b].disk, b"acknowledged")
+            corrupt_copies(cluster.running[b].disk, b"acknowledged")
             before = cluster.node(b).store.actor
             # A's write reaches only B, as a merge and not as a write that B coordinates.
             assert (await cluster.set(a, KEY, b"from a", w=1)).ok
@@ -203,7 +203,7 @@ def test_z4_late_handoff_of_a_tombstone_does_not_delete_the_new_value() -> None:
             tombstone = cluster.kept(fallback_node, KEY)
             assert versions.is_dead(tombstone)
             # The fallback is isolated while the key is rewritten, and hands off when it is back.
-            await cluster.isolate(fallback_node, *[name for name in cluster.lives if name != fallback_node])
+            await cluster.isolate(fallback_node, *[name for name in cluster.running if name != fallback_node])
             assert (await cluster.set(first, KEY, b"new")).ok
             await cluster.restart(third, agreed=False)
             await cluster.wait_until(lambda: cluster.sees(first, third))
@@ -232,8 +232,8 @@ def test_z4_hinted_tombstone_is_not_delivered_once_it_may_have_been_purged() -> 
             await cluster.wait_until(lambda: bool(cluster.kept(fallback_node, KEY)))
             tombstone = cluster.kept(fallback_node, KEY)
             await cluster.wait_until(lambda: bool(cluster.holds(second, KEY)))
-            for life in cluster.lives.values():
-                life.clock.offset_ms = 7 * HOUR_MS
+            for instance in cluster.running.values():
+                instance.clock.offset_ms = 7 * HOUR_MS
             for name in (first, second):
                 node = cluster.node(name)
                 await cluster.wait_until(lambda node=node: not node.collect(), within_s=200)
@@ -267,7 +267,7 @@ def test_tombstone_is_kept_until_the_isolated_node_has_it() -> None:
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
             # Wait until all nodes have reported that they hold only their own partitions.
             await cluster.wait_until(
-                lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values())
+                lambda: all(instance.node.rebalancing.is_over() for instance in cluster.running.values())
             )
             await cluster.delete_behind("n3", KEY)
             await cluster.collect(7)
@@ -341,7 +341,7 @@ def test_z5_restored_backup_uses_a_new_actor_and_is_brought_up_to_date() -> None
         async with Cluster(3, engine="log") as cluster:
             ledger = Ledger()
             assert (await cluster.set("n3", KEY, b"before the backup", w=3)).ok
-            backup = cluster.lives["n3"].disk.fork()
+            backup = cluster.running["n3"].disk.fork()
             for number in range(3):
                 assert (await cluster.set("n3", KEY, b"number %d" % number)).ok
             await cluster.wait_until(cluster.equal)
@@ -387,7 +387,7 @@ def test_z5_clone_of_a_running_nodes_directory_is_refused() -> None:
 
 
 def original_disk(cluster: Cluster) -> SimFiles:
-    return cluster.lives["n3"].disk
+    return cluster.running["n3"].disk
 
 
 def test_after_a_failed_fsync_a_node_refuses_writes_and_restarts_with_a_new_actor() -> None:
@@ -399,13 +399,13 @@ def test_after_a_failed_fsync_a_node_refuses_writes_and_restarts_with_a_new_acto
             ledger = Ledger()
             assert (await cluster.set("n1", KEY, b"before", w=3)).ok
             actor = cluster.node("n1").store.actor
-            cluster.lives["n1"].disk.inject(Fault("sync", errno.EIO, path="*/log/*", loses=True))
+            cluster.running["n1"].disk.inject(Fault("sync", errno.EIO, path="*/log/*", loses=True))
             reply = await cluster.set("n1", KEY, b"unknown", w=3)
             assert reply.unknown
             ledger.look(cluster)
             assert not (await cluster.set("n1", KEY, b"refused")).ok
             assert (await cluster.set("n2", KEY, b"elsewhere")).ok
-            cluster.lives["n1"].disk.clear_faults()
+            cluster.running["n1"].disk.clear_faults()
             disk = cluster.crash("n1")
             disk.power_cut(random.Random(2), keep="none")
             node = await cluster.restart("n1", files=disk)

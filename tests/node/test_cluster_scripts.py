@@ -7,7 +7,7 @@ import pytest
 from sadik.api.resp.server import RespServer
 from sadik.sim.runtime.files import UNLIMITED
 from tests.api.resp_node import OK, bulk, command
-from tests.features.consistent.stories import exact_cluster, replicas_of
+from tests.features.consistent.harness import replicas_of, strong_cluster
 from tests.node.cluster import Cluster, run
 
 pytestmark = pytest.mark.usefixtures("spread_owners")
@@ -55,7 +55,7 @@ def test_script_with_several_keys_runs_elsewhere_once_its_node_can_store_nothing
             script = b"redis.call('set', KEYS[1], 'v') return redis.call('append', KEYS[2], 'x')"
             words = command(b"EVAL", script, b"2", KEY, b"other")
             client = cluster.connect("n1")
-            cluster.lives["n1"].disk.capacity_bytes = 0
+            cluster.running["n1"].disk.capacity_bytes = 0
             if way == "alone":
                 client.send(words)
                 assert await client.wait(1) == [b":1\r\n"]
@@ -66,7 +66,7 @@ def test_script_with_several_keys_runs_elsewhere_once_its_node_can_store_nothing
                 client.send(command(b"MULTI") + 2 * words + command(b"EXEC"))
                 assert (await client.wait(4))[3] == b"*2\r\n:1\r\n:2\r\n"
             assert await cluster.connect("n2").call(b"GET", KEY) == bulk(b"v")
-            cluster.lives["n1"].disk.capacity_bytes = UNLIMITED
+            cluster.running["n1"].disk.capacity_bytes = UNLIMITED
 
     run(scenario())
 
@@ -96,7 +96,7 @@ def test_a_loaded_script_runs_although_its_coordinator_cannot_fetch_it(keys, cou
         return []
 
     async def scenario() -> None:
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             client = cluster.connect(replicas_of(cluster, KEY)[1])
             name = (await client.call(b"SCRIPT", b"LOAD", COUNT)).split(b"\r\n")[1]
             client.send(count * command(b"EVALSHA", name, b"%d" % len(keys), *keys))

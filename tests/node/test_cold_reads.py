@@ -24,9 +24,9 @@ PADDING = "." * 5000
 class SlowDisk(SimPageCache):
     """The page cache of one node. ``blocked`` counts the reads in which the event loop would have waited."""
 
-    def __init__(self, life, loop):
+    def __init__(self, instance, loop):
         self.blocks, self.blocked, self.read_s, self.keeps = set(), 0, DISK_S, True
-        self._reads = life.node.store.cold_reads
+        self._reads = instance.node.store.cold_reads
         self._reads.page_cache = self
         self._reads.start(
             lambda work, ended: loop.call_later(self.read_s, lambda: ended(work())),
@@ -56,9 +56,9 @@ async def cold_cluster(count, commands, bucket="plain"):
             await done(nodes.caller("n1"), [words])
             await done(nodes.caller("n1"), [("SET", f"padding {number}", PADDING) for number in range(8)])
         await nodes.pass_s(2)
-        disks = [SlowDisk(life, nodes.loop) for life in nodes.lives.values()]
-        for life in nodes.lives.values():
-            life.node.store.observer.clear()
+        disks = [SlowDisk(instance, nodes.loop) for instance in nodes.running.values()]
+        for instance in nodes.running.values():
+            instance.node.store.observer.clear()
         assert await nodes.caller("n1")("GET", "hot") == "1"
         await nodes.pass_s(3 * DISK_S)
         yield nodes, disks
@@ -151,7 +151,7 @@ def test_the_cold_keys_of_a_pipeline_or_a_scan_are_fetched_together():
     run(scenario())
 
 
-def test_a_replica_answers_other_reads_while_its_disk_works():
+def test_replica_answers_other_reads_during_a_disk_read():
     async def scenario():
         async with cold_cluster(3, [("SET", "cold", "2")]) as (nodes, disks):
             assert await nodes.caller("n1")("GET", "cold") == "2"
@@ -224,26 +224,26 @@ def test_expiry_flushes_compaction_and_the_full_scan_block_no_node():
     async def scenario():
         writes = [("MSET", *(f"{word} {number}" for number in range(400) for word in "kv"))]
         async with cold_cluster(3, [*writes, ("SET", "mortal", 1, "PX", 3000)]) as (nodes, disks):
-            for life, disk in zip(nodes.lives.values(), disks, strict=True):
-                life.node.engine.checkpoint().release()
-                life.node.trees.rebuild()
+            for instance, disk in zip(nodes.running.values(), disks, strict=True):
+                instance.node.engine.checkpoint().release()
+                instance.node.trees.rebuild()
                 disk.evict()
             await nodes.pass_s(6)
             assert [disk.blocked for disk in disks] == [0] * 3
-            for life in nodes.lives.values():
-                assert (life.node.trees.are_built, life.node.collector.expired) == (True, 1)
-                assert all(root.kept == root.rebuilt for root in merkle_roots(life.node))
+            for instance in nodes.running.values():
+                assert (instance.node.trees.are_built, instance.node.collector.expired) == (True, 1)
+                assert all(root.kept == root.rebuilt for root in merkle_roots(instance.node))
             assert not isinstance(await nodes.caller("n1")("FLUSHDB"), Error)
             for disk in disks:
                 disk.evict()
             await nodes.pass_s(6)
-            for life in nodes.lives.values():
-                assert (life.node.trees.are_built, merkle_roots(life.node)) == (True, ())
+            for instance in nodes.running.values():
+                assert (instance.node.trees.are_built, merkle_roots(instance.node)) == (True, ())
 
     run(scenario())
 
 
-def test_trees_are_right_after_writes_during_their_scan():
+def test_trees_are_correct_after_writes_during_their_scan():
     async def scenario():
         keys = [f"key {number}" for number in range(20)]
         async with cold_cluster(3, [("SET", key, "old") for key in keys]) as (nodes, disks):

@@ -121,7 +121,7 @@ def run_histories(seed: int, *, is_behind: bool) -> list[tuple[History, list[byt
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
-def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it(seed: int) -> None:
+def test_node_that_missed_the_last_writes_replies_like_an_up_to_date_one(seed: int) -> None:
     for behind, up_to_date in zip(
         run_histories(seed, is_behind=True), run_histories(seed, is_behind=False), strict=True
     ):
@@ -138,7 +138,7 @@ def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_i
         ("ZADD k 1 old", "ZADD k 1 new", "ZADD k 2 old", b":1\r\n"),
     ],
 )
-def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this(
+def test_recreated_collection_has_no_old_element_at_a_node_that_missed_it(
     old: str, new: str, query: str, answer: bytes
 ) -> None:
     async def scenario() -> None:

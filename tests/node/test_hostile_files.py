@@ -170,7 +170,7 @@ async def corrupt_and_run(rng: random.Random, original: SimFiles, held: dict[byt
         client.send(command(b"SCAN", b"0") + command(b"DBSIZE") + command(b"INFO"))
         await client.wait(6 * len(KEYS) + 3)
         await cluster.pass_s(0.5)
-        await cluster.lives["n1"].server.stop(0)
+        await cluster.running["n1"].server.stop(0)
         await cluster.stop("n1")
     await cluster.close()
 

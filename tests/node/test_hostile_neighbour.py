@@ -92,20 +92,22 @@ class Workload:
         self._clients = {name: cluster.connect(name) for name in cluster.names}
         self._monitored: list[NodeClient] = []
         self._overviews = {
-            name: OverviewService(life.node, clock=life.clock, requests=lambda: (), disk=lambda: None)
-            for name, life in cluster.lives.items()
+            name: OverviewService(instance.node, clock=instance.clock, requests=lambda: (), disk=lambda: None)
+            for name, instance in cluster.running.items()
         }
         self._backups = {
-            name: backups_of(life.node, life.server, life.files, life.node.entropy, life.worker)
-            for name, life in cluster.lives.items()
+            name: backups_of(
+                instance.node, instance.server, instance.files, instance.node.entropy, instance.worker
+            )
+            for name, instance in cluster.running.items()
         }
-        for name, life in cluster.lives.items():
-            assert life.server is not None
-            life.server.pubsub.connect(life.node.peers)
-            life.server.monitors.connect(life.node.peers)
-            life.server.sentinel.connect(life.node.identity.cluster_id, life.node.peers)
-            life.server.sentinel.open(6000 + int(name[1:]))
-            Quotas(life.node, life.node.users, Registry())
+        for name, instance in cluster.running.items():
+            assert instance.server is not None
+            instance.server.pubsub.connect(instance.node.peers)
+            instance.server.monitors.connect(instance.node.peers)
+            instance.server.sentinel.connect(instance.node.identity.cluster_id, instance.node.peers)
+            instance.server.sentinel.open(6000 + int(name[1:]))
+            Quotas(instance.node, instance.node.users, Registry())
             cluster.connect(name).send(command(b"SUBSCRIBE", b"channel"))
             # Database 0 must keep its batches.
             self._monitored.append(cluster.connect(name))

@@ -81,9 +81,9 @@ def test_gossip_continues_with_the_maximum_number_of_members() -> None:
             add_departed_members(members._table)
             await cluster.pass_s(3)
             size = len(members._table.export())
-            before = {name: cluster.node(name).members.statistics().rounds for name in cluster.lives}
+            before = {name: cluster.node(name).members.statistics().rounds for name in cluster.running}
             await cluster.pass_s(1)
-            after = {name: cluster.node(name).members.statistics().rounds for name in cluster.lives}
+            after = {name: cluster.node(name).members.statistics().rounds for name in cluster.running}
             assert all(after[name] > before[name] for name in after), f"no gossip any more at {size} bytes"
 
     run(scenario())

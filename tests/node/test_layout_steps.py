@@ -13,12 +13,12 @@ from sadik.members.layout import COPYING
 from sadik.members.voting import VOTE_HOLD_MS
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import BUCKET, GET, SET, Cluster, run
-from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
+from tests.node.rebalancing.scenarios import Writer, change_layout, check_whole, stored_digests
 
 
 def replication_factors(cluster: Cluster) -> set[int]:
     """The N of the bucket, as the nodes know it."""
-    return {life.node.buckets.get(BUCKET).properties.n for life in cluster.lives.values()}
+    return {instance.node.buckets.get(BUCKET).properties.n for instance in cluster.running.values()}
 
 
 def isolate_after_vote(cluster: Cluster, name: str) -> None:
@@ -38,14 +38,14 @@ def test_change_of_n_can_be_reverted() -> None:
         async with Cluster(5, engine="log", partitions=64) as cluster:
             writer = Writer(cluster)
             await cluster.pass_s(0.5)
-            for life in cluster.lives.values():
-                life.node.rebalancing.limit(1000)
+            for instance in cluster.running.values():
+                instance.node.rebalancing.limit(1000)
             await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await cluster.pass_s(0.5)
             await cluster.node("n3").administration.revert()
             await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
             assert replication_factors(cluster) == {3}
-            await writer.see_the_end()
+            await writer.finish_after_cleanup()
             assert writer.failed == []
 
     run(scenario())
@@ -164,7 +164,7 @@ def test_step_waits_until_every_node_has_the_previous_one_on_disk() -> None:
 
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
-            cluster.lives["n3"].worker.delay_s = 3
+            cluster.running["n3"].worker.delay_s = 3
             await change_layout(cluster, {"action": "join", "node": "n5"})
             await cluster.pass_s(2)
             assert cluster.node("n1").members.state.layout.step == COPYING
@@ -179,12 +179,12 @@ def test_clients_do_not_notice_slowly_computed_preference_lists(
     async def scenario() -> None:
         async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
             monkeypatch.setattr(ordering, "AT_ONCE_MAX", 16)
-            for number, life in enumerate(cluster.lives.values()):
+            for number, instance in enumerate(cluster.running.values()):
 
                 def compute(work: Work, done: Done, after_s: float = number / 10) -> None:
                     cluster.loop.call_later(after_s, lambda: (work(), done(None)))
 
-                life.node.members._preferences._compute = compute
+                instance.node.members._preferences._compute = compute
             writer = Writer(cluster)
             await cluster.pass_s(0.5)
             await change_layout(cluster, {"action": "join", "node": "n5"})
@@ -214,7 +214,7 @@ def test_clients_do_not_notice_a_change_of_a_small_cluster(name: str) -> None:
             await cluster.pass_s(0.5)
             await change_layout(cluster, *changes)
             await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
-            await writer.see_the_end()
+            await writer.finish_after_cleanup()
             assert writer.failed == []
             check_whole(cluster, writer.values)
 
@@ -278,7 +278,7 @@ def test_lowering_n_is_refused_while_nodes_leave() -> None:
     ],
     ids=["replace", "join"],
 )
-def test_n_does_not_change_while_the_bucket_moves(count, spares, change) -> None:
+def test_n_does_not_change_while_the_bucket_is_rebalanced(count, spares, change) -> None:
     """The old layout has too few nodes for another replica, so the change alone would move nothing."""
 
     async def scenario() -> None:
@@ -307,7 +307,7 @@ def test_n_changes_during_a_rebalancing_that_leaves_the_bucket_in_place() -> Non
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("before", "after"), [(3, 4), (4, 3)])
-def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(before, after, restarts) -> None:
+def test_rebalancing_copies_a_bucket_whose_n_was_changed_concurrently(before, after, restarts) -> None:
     """The bucket joins those with N=3 after their copy, or leaves them before it."""
     keys = [b"%d" % number for number in range(300)]
 

@@ -54,7 +54,7 @@ def test_node_shuts_down_completely_despite_a_failed_fsync_of_hints() -> None:
         async with Cluster(3, engine="log") as cluster:
             await cluster.kill("n3")
             assert (await cluster.set("n1", b"k", b"v")).ok
-            disk = cluster.lives["n1"].disk
+            disk = cluster.running["n1"].disk
             disk.inject(Fault("sync", errno.EIO, path="*/hints/*"))
             with pytest.raises(StorageFailed, match="sync failed"):
                 await cluster.stop("n1")

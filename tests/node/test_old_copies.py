@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from sadik.errors import WrongFormat
-from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster, until_served
+from tests.features.consistent.harness import at_rest, bucket_at, call, strong_cluster, until_served
 from tests.node.cluster import Cluster, run
 
 YEAR_MS = 365 * 86_400_000
@@ -30,7 +30,7 @@ async def old_copy_of(cluster, name):
 @pytest.mark.parametrize("option", ["accept_old_copy", "accept_loss"])
 def test_strongly_consistent_counter_never_regresses_on_an_old_copy(option):
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "INCR", "counter")
             await at_rest(cluster)
             old = await old_copy_of(cluster, "n2")
@@ -52,7 +52,7 @@ def test_strongly_consistent_counter_never_regresses_on_an_old_copy(option):
 
 def test_one_start_with_the_option_takes_effect_even_if_a_power_cut_follows():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             incarnation = bucket_at(cluster, "n2").hard_state.incarnation
             await cluster.stop("n2")
             set_options(cluster, "n2", accept_old_copy=True)

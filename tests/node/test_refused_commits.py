@@ -47,12 +47,12 @@ def without_quorum(cluster: Cluster) -> Callable[[], None]:
 
 def full_disks(cluster: Cluster) -> Callable[[], None]:
     """Fill all disks."""
-    for life in cluster.lives.values():
-        life.disk.capacity_bytes = 0
+    for instance in cluster.running.values():
+        instance.disk.capacity_bytes = 0
 
     def end() -> None:
-        for life in cluster.lives.values():
-            life.disk.capacity_bytes = UNLIMITED
+        for instance in cluster.running.values():
+            instance.disk.capacity_bytes = UNLIMITED
 
     return end
 
@@ -60,8 +60,8 @@ def full_disks(cluster: Cluster) -> Callable[[], None]:
 def too_late(cluster: Cluster) -> Callable[[], None]:
     """The deadline passes between the last command and the commit."""
     restores = []
-    for life in cluster.lives.values():
-        coordinator = life.node
+    for instance in cluster.running.values():
+        coordinator = instance.node
         commit = coordinator.replication_of(BUCKET).commit
         restores.append(replace_steps(coordinator, commit=partial(_late, commit)))
 
@@ -88,7 +88,7 @@ async def read_everything(cluster: Cluster) -> dict[str, list[bytes]]:
         for name in (b"SMISMEMBER", b"HMGET", b"ZMSCORE"):
             reads.append([name, key, *ELEMENTS])
     found = {}
-    for name in cluster.lives:
+    for name in cluster.running:
         client = cluster.connect(name)
         found[name] = [await client.call(*words) for words in reads]
         for words in ([b"KEYS", b"*"], [b"SCAN", b"0", b"COUNT", b"100"]):
@@ -137,7 +137,7 @@ async def scenario(refuse: Refuse, seed: int) -> None:
             end = refuse(cluster)
             # Fast path commands run in a batch, so they have no commit that could be late.
             ways = WAYS if refuse is not too_late else WAYS[:3]
-            clients = [cluster.connect(rng.choice(list(cluster.lives))) for _ in range(6)]
+            clients = [cluster.connect(rng.choice(list(cluster.running))) for _ in range(6)]
             attempts = [await attempt_writes(rng, client, ways, kind) for client in clients]
             end()
             after = await read_everything(cluster)
@@ -157,5 +157,5 @@ async def scenario(refuse: Refuse, seed: int) -> None:
 @pytest.mark.parametrize(
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
-def test_what_was_refused_at_the_last_moment_is_not_seen(refuse: Refuse, seed: int) -> None:
+def test_refused_commit_leaves_no_visible_effect(refuse: Refuse, seed: int) -> None:
     run(scenario(refuse, seed))

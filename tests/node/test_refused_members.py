@@ -41,8 +41,8 @@ async def scenario(seed: int) -> None:
     async with Cluster(3, engine="log", seed=seed, limits={"request_timeout_ms": 400}) as cluster:
         clients = [cluster.connect(name) for name in cluster.names]
         r, w = rng.choice((1, 2, 3)), rng.choice((2, 3))
-        for life in cluster.lives.values():
-            buckets = life.node.buckets
+        for instance in cluster.running.values():
+            buckets = instance.node.buckets
             properties = msgspec.structs.replace(buckets.get(BUCKET).properties, r=r, w=w)
             buckets.set_properties(BUCKET, properties)
 
@@ -63,8 +63,8 @@ async def scenario(seed: int) -> None:
                 cluster.network.heal()
                 if rng.random() < 0.7:
                     cluster.cut(rng.choice(cluster.names))
-                for life in cluster.lives.values():
-                    life.disk.capacity_bytes = 0 if rng.random() < 0.2 else UNLIMITED
+                for instance in cluster.running.values():
+                    instance.disk.capacity_bytes = 0 if rng.random() < 0.2 else UNLIMITED
                 await cluster.pass_s(rng.choice((0, 0.02, 0.6)))
             client, kind = rng.choice(clients), rng.choice(list(KINDS))
             new_members = [b"m%d-%d" % (number, index) for index in range(rng.choice((1, 1, 4)))]
@@ -89,8 +89,8 @@ async def scenario(seed: int) -> None:
                     unknown[kind].add(member)
             if rng.random() < 0.3:
                 await check(client, kind, final=False)
-        for life in cluster.lives.values():
-            life.disk.capacity_bytes = UNLIMITED
+        for instance in cluster.running.values():
+            instance.disk.capacity_bytes = UNLIMITED
         await cluster.settle()
         for kind in KINDS:
             for client in clients:
@@ -98,7 +98,7 @@ async def scenario(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_refused_members_are_not_in_the_whole(seed: int) -> None:
+def test_members_of_refused_commands_are_not_in_the_collection(seed: int) -> None:
     run(scenario(seed))
 
 

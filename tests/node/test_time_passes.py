@@ -90,23 +90,25 @@ class FrozenTimeClient:
         self._rng = rng
         self._clients = {name: cluster.connect(name) for name in cluster.names}
         self._http: dict[str, HttpServer] = {}
-        for name, life in cluster.lives.items():
-            assert life.server is not None
+        for name, instance in cluster.running.items():
+            assert instance.server is not None
             self._http[name] = HttpServer(
-                life.node,
-                life.node.config,
+                instance.node,
+                instance.node.config,
                 Registry(),
-                run=life.server.run,
-                values=life.server.values,
-                clock=life.clock,
-                logins=life.server.logins,
-                backups=backups_of(life.node, life.server, life.disk, SeededEntropy(1), life.worker),
+                run=instance.server.run,
+                values=instance.server.values,
+                clock=instance.clock,
+                logins=instance.server.logins,
+                backups=backups_of(
+                    instance.node, instance.server, instance.disk, SeededEntropy(1), instance.worker
+                ),
             )
-        self.now_ms = cluster.lives["n1"].clock.wall_ms()
+        self.now_ms = cluster.running["n1"].clock.wall_ms()
 
     def hold(self) -> None:
-        for life in self._cluster.lives.values():
-            life.clock.offset_ms += self.now_ms - life.clock.wall_ms()
+        for instance in self._cluster.running.values():
+            instance.clock.offset_ms += self.now_ms - instance.clock.wall_ms()
 
     async def call(self, name: str, *asked: bytes) -> bytes:
         self.hold()
@@ -185,13 +187,15 @@ def sum_of(history: Sequence[str]) -> int:
 async def collect(cluster: Cluster, hours: int, but: str) -> None:
     """Run garbage collection on all nodes but one. Nothing is purged until rebalancing has ended and
     anti-entropy has compared the replicas."""
-    await cluster.wait_until(lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()))
+    await cluster.wait_until(
+        lambda: all(instance.node.rebalancing.is_over() for instance in cluster.running.values())
+    )
     await cluster.repair()
     for quarter in range(1, 4 * hours + 1):
         cluster.set_clocks(quarter / 4)
-        for name, life in cluster.lives.items():
+        for name, instance in cluster.running.items():
             if name != but:
-                life.node.collect()
+                instance.node.collect()
 
 
 async def scenario(seed: int) -> None:
@@ -240,10 +244,10 @@ async def scenario(seed: int) -> None:
             assert await client.call(rng.choice(cluster.names), b"PTTL", EXPIRING) == left
         if hours:
             await collect(cluster, hours, but=rng.choice(cluster.names))
-            assert max(life.node.store.horizon for life in cluster.lives.values()) > 0
+            assert max(instance.node.store.horizon for instance in cluster.running.values()) > 0
             # The nodes measure each other's clocks again.
             await cluster.pass_s(3)
-            client.now_ms = cluster.lives["n1"].clock.wall_ms()
+            client.now_ms = cluster.running["n1"].clock.wall_ms()
             await compare(dead=True)
         for name, key in product(cluster.names, (EXPIRING, ABSENT, PERSISTENT)):
             reply = await client.call(name, *words(LAST[kind], key))
@@ -261,5 +265,5 @@ async def scenario(seed: int) -> None:
 @pytest.mark.parametrize(
     "seed", [*range(12), 13, 15, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(16, 24))]
 )
-def test_answers_change_at_the_end_of_a_key_and_at_no_other_time(seed: int) -> None:
+def test_replies_change_when_a_key_expires_and_at_no_other_time(seed: int) -> None:
     run(scenario(seed))

@@ -10,7 +10,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import bulk, command
 from tests.node.cluster import BUCKET, Cluster, run
-from tests.node.faults import put_behind, recent_stamp
+from tests.node.faults import put_behind, recent_timestamp
 
 ERROR = b"-ERR value is not an integer or out of range\r\n"
 
@@ -25,10 +25,10 @@ def test_a_counter_that_only_others_know_is_deleted() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client, other = cluster.connect("n1"), cluster.connect("n2")
-            put_behind(cluster, b"k", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
+            put_behind(cluster, b"k", typed.increment(b"", 0, 7, recent_timestamp(cluster), 5 * 10**17))
             assert await client.call(b"DEL", b"k") == number(1)
             assert await other.call(b"GET", b"k") == bulk(None)
-            put_behind(cluster, b"l", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
+            put_behind(cluster, b"l", typed.increment(b"", 0, 7, recent_timestamp(cluster), 5 * 10**17))
             client.send(command(b"DEL", b"l") + command(b"INCR", b"l") * 2)
             assert (await client.wait(4))[1:] == [number(1), number(1), number(2)]
             assert await other.call(b"GET", b"l") == bulk(b"2")
@@ -40,7 +40,7 @@ def test_increments_of_a_pipeline_count_from_the_value_that_others_know() -> Non
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
-            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"41"))
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"41"))
             client.send(command(b"INCR", b"k") * 3 + command(b"DECRBY", b"k", b"10"))
             assert await client.wait(4) == [number(42), number(43), number(44), number(34)]
 
@@ -51,7 +51,7 @@ def test_incr_fails_on_a_string_that_only_others_know() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client = cluster.connect("n1")
-            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text"))
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"text"))
             client.send(command(b"INCR", b"k") * 2)
             assert await client.wait(2) == [ERROR] * 2
             assert await client.call(b"GET", b"k") == bulk(b"text")
@@ -92,8 +92,8 @@ def test_pipeline_at_a_stale_node_gets_the_replies_of_an_up_to_date_one(seed: in
 
     async def answers(*up_to_date: str) -> list[bytes]:
         async with Cluster(3) as cluster:
-            plain = versions.event(b"", (), 7, recent_stamp(cluster), payload=b"41")
-            added = typed.increment(b"", 0, 8, recent_stamp(cluster), 5 * 10**17)
+            plain = versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"41")
+            added = typed.increment(b"", 0, 8, recent_timestamp(cluster), 5 * 10**17)
             for key, stored in {b"a": plain, b"b": added, b"c": versions.merge(plain, added)}.items():
                 for name in up_to_date:
                     cluster.put(name, key, stored)
@@ -113,9 +113,9 @@ def test_no_collection_is_created_over_another_type_that_only_others_know() -> N
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             client, other = cluster.connect("n1"), cluster.connect("n2")
-            text = versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text")
+            text = versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"text")
             put_behind(cluster, b"text", text)
-            put_behind(cluster, b"sum", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
+            put_behind(cluster, b"sum", typed.increment(b"", 0, 7, recent_timestamp(cluster), 5 * 10**17))
             assert await client.call(b"HSET", b"text", b"f", b"1") == WRONG
             assert await client.call(b"SADD", b"sum", b"m") == WRONG
             for reader in (client, other):
@@ -136,7 +136,9 @@ def test_collection_created_by_mistake_is_undone_in_all_sites() -> None:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
             await cluster.wait_until(cluster.is_settled, within_s=60)
             for name in cluster.names[1:]:
-                cluster.put(name, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text"))
+                cluster.put(
+                    name, b"k", versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"text")
+                )
             assert await cluster.connect("n1").call(b"HSET", b"k", b"f", b"1") == WRONG
             await cluster.pass_s(2)
             assert cluster.equal()

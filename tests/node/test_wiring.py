@@ -47,7 +47,7 @@ async def test_a_node_runs_its_jobs_and_features_until_it_closes():
             "hint expiry",
             "Merkle trees",
         }
-        stops = [spy(node.takeover, "stop"), spy(cluster.lives["n1"].worker, "close")]
+        stops = [spy(node.takeover, "stop"), spy(cluster.running["n1"].worker, "close")]
     await pass_ms(5000)
     events = [name for name, *_ in node.feature.mock_calls]
     assert ({*events[:-1]}, events[-1]) == ({"on_view", "on_tick", "on_bucket"}, "stop")
@@ -146,7 +146,7 @@ async def test_an_embedded_node_finishes_its_requests_before_it_stops():
         write = asyncio.create_task(node.put(b"k", b"v", w=3))
         await cluster.turns(1)
         await asyncio.gather(node.stop(), node.stop())
-        del cluster.lives["n1"]
+        del cluster.running["n1"]
         assert write.result()
         for step in (node.feature.drain, finish, node.feature.stop):
             step.assert_called_once()

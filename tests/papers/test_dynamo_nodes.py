@@ -195,14 +195,16 @@ async def test_add_to_cart_is_never_lost(seed):
             await asyncio.sleep(rng.uniform(0, 0.05))
             key, item = rng.choice(keys), b"%x" % rng.getrandbits(48)
             try:
-                values, context = await rng.choice([*cluster.lives.values()]).node.get(
+                values, context = await rng.choice([*cluster.running.values()]).node.get(
                     key, r=rng.randint(1, 2)
                 )
             except SadikError:
                 continue
             cart = b" ".join(sorted({item, *b" ".join(values).split()}))
             try:
-                await rng.choice([*cluster.lives.values()]).node.put(key, cart, context, w=rng.randint(1, 3))
+                await rng.choice([*cluster.running.values()]).node.put(
+                    key, cart, context, w=rng.randint(1, 3)
+                )
                 acknowledged.add(item)
             except SadikError as error:
                 if getattr(error, "maybe_applied", False):

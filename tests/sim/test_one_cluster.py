@@ -42,7 +42,7 @@ async def fall_behind(cluster: Cluster, name: str) -> None:
     ],
     ids=lambda words: words[0].decode() if isinstance(words, tuple) else "",
 )
-def test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value(
+def test_update_through_a_stale_coordinator_uses_the_newest_value(
     words: tuple[bytes, ...], reply: bytes, left: list[bytes]
 ) -> None:
     """The first primary coordinates updates. An update of its older value would replace the newest one."""
@@ -81,7 +81,7 @@ def test_set_that_arrives_during_the_read_of_an_update_is_not_lost(later_ms: flo
 
 
 @pytest.mark.parametrize("later_ms", [0, 5, 15, 25])
-def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float) -> None:
+def test_update_that_arrives_during_the_read_of_another_is_applied_after_it(later_ms: float) -> None:
     """The other replicas still have the value that the second update read, but the local replica does not."""
 
     async def scenario() -> None:
@@ -100,7 +100,7 @@ def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float)
     run(scenario())
 
 
-def test_a_script_asks_for_a_key_that_it_finds_in_its_second_run() -> None:
+def test_script_does_a_quorum_read_of_a_key_that_it_finds_in_its_second_run() -> None:
     """One key holds the name of another, and the coordinator has missed the last write of both."""
     pytest.importorskip("lupa.lua51")
 
@@ -131,7 +131,7 @@ def test_a_del_finds_a_key_that_its_coordinator_has_missed() -> None:
     run(scenario())
 
 
-def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
+def test_write_does_not_supersede_the_values_of_a_corrupt_record() -> None:
     """A version set from another node has replaced the corrupt record, and lacks this node's earlier write.
 
     Another write under the same actor would claim to have seen all of that actor's writes.
@@ -155,7 +155,7 @@ def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
     run(scenario())
 
 
-def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
+def test_fallback_does_not_supersede_values_that_it_has_handed_off() -> None:
     """All primaries are unreachable twice. The second time, the fallback no longer holds its first write."""
 
     async def scenario() -> None:
@@ -174,7 +174,7 @@ def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
 # Which responses count towards a quorum.
 
 
-def test_a_read_through_a_node_without_the_key_asks_two_that_have_it() -> None:
+def test_read_through_a_non_replica_asks_two_replicas() -> None:
     """Its own empty copy must not count. Together with a stale replica's response it would satisfy R."""
 
     async def scenario() -> None:
@@ -192,7 +192,7 @@ def test_a_read_through_a_node_without_the_key_asks_two_that_have_it() -> None:
     run(scenario())
 
 
-def test_a_fallback_is_no_primary() -> None:
+def test_fallback_does_not_count_towards_pw() -> None:
     """One primary is known to be down and another has just been cut off. The fallback satisfies W, but not
     PW."""
 
@@ -209,7 +209,7 @@ def test_a_fallback_is_no_primary() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_run_is_answered_when_all_its_coordinators_have_answered(seed: int) -> None:
+def test_pipeline_is_answered_once_all_its_coordinators_have_answered(seed: int) -> None:
     """A client's pipeline is split among several nodes, which respond after random delays."""
 
     async def scenario() -> None:
@@ -273,7 +273,7 @@ def test_node_has_all_missed_writes_once_its_hints_are_delivered(count: int) -> 
     run(scenario())
 
 
-def test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too() -> None:
+def test_write_to_a_hint_during_its_delivery_is_delivered_too() -> None:
     """The hint's target is cut off from the writing node, but not from its fallback."""
 
     async def scenario() -> None:
@@ -307,7 +307,7 @@ def expiries(cluster: Cluster, key: bytes) -> set[int]:
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_plain_set_after_one_with_an_expiry_stays(count: int) -> None:
+def test_set_without_a_ttl_does_not_inherit_the_expiry_of_an_earlier_one(count: int) -> None:
     """Consecutive batches reuse the same arrays, whose entries must not keep old values."""
 
     async def scenario() -> None:
@@ -356,7 +356,7 @@ def test_ttl_of_a_bucket_does_not_leak_into_other_buckets() -> None:
 
 
 @pytest.mark.parametrize("newest_expires", [True, False])
-def test_collection_changes_nothing_of_what_is_shown(newest_expires: bool) -> None:
+def test_garbage_collection_does_not_change_what_reads_return(newest_expires: bool) -> None:
     """An expired value hides its older live siblings from GET. Collecting it would resurrect them."""
 
     async def scenario() -> None:
@@ -402,7 +402,7 @@ def test_tombstone_is_kept_while_a_replica_has_the_old_value() -> None:
     run(scenario())
 
 
-def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
+def test_tombstone_is_kept_until_the_last_replica_has_received_it() -> None:
     """That replica returns after eleven days, when all hints have expired. Anti-entropy runs hourly."""
 
     async def scenario() -> None:
@@ -424,13 +424,13 @@ def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
 
 @pytest.mark.parametrize("ahead_ms", [-400, 0, 400])
 @pytest.mark.parametrize("writer_ms", [-50, 0, 50])
-def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, writer_ms: int) -> None:
+def test_flush_hides_earlier_writes_and_keeps_later_ones(ahead_ms: int, writer_ms: int) -> None:
     """Even within the same millisecond, whichever clock is ahead."""
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            cluster.lives["n1"].clock.offset_ms = ahead_ms
-            cluster.lives["n2"].clock.offset_ms = writer_ms
+            cluster.running["n1"].clock.offset_ms = ahead_ms
+            cluster.running["n2"].clock.offset_ms = writer_ms
             flusher, writer, other = (cluster.connect(name) for name in cluster.names)
             for turn in range(5):
                 assert await writer.call(b"SET", b"before", b"v") == OK
@@ -499,7 +499,7 @@ def buckets_of(cluster: Cluster, name: str) -> BucketProperties:
     return cluster.node(name).buckets.get(b"0").properties
 
 
-def test_a_bucket_asks_for_the_quorums_that_it_was_given_last() -> None:
+def test_write_uses_the_latest_quorum_of_its_bucket() -> None:
     """W nodes acknowledge as soon as the change is made, even in consecutive batches."""
 
     async def scenario() -> None:

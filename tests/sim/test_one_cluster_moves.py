@@ -69,7 +69,7 @@ async def read_all(cluster: Cluster, keys: list[bytes]) -> list[set[bytes | None
     return found
 
 
-def test_new_replicas_have_what_one_old_one_had_missed() -> None:
+def test_new_replicas_get_the_keys_that_one_old_replica_missed() -> None:
     """If they copied only from that replica, two of three replicas would lack these keys."""
 
     async def scenario() -> None:
@@ -85,7 +85,7 @@ def test_new_replicas_have_what_one_old_one_had_missed() -> None:
     run(scenario())
 
 
-def test_what_was_written_while_a_page_was_under_way_stays() -> None:
+def test_write_survives_an_older_page_that_was_in_flight() -> None:
     """The new replica receives the write first, and the older value afterwards."""
 
     async def scenario() -> None:
@@ -107,7 +107,7 @@ def test_what_was_written_while_a_page_was_under_way_stays() -> None:
     run(scenario())
 
 
-def test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back() -> None:
+def test_replaced_node_hands_off_the_data_that_only_it_has_when_it_returns() -> None:
     """It was replaced while it was down. The new replicas must have its data before it drops them."""
 
     async def scenario() -> None:
@@ -127,7 +127,7 @@ def test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back() -> Non
     run(scenario())
 
 
-def test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over() -> None:
+def test_node_that_regains_a_key_does_not_supersede_what_it_handed_off() -> None:
     """Its earlier write is only on a node that is down, so a later write must not claim to have seen it."""
 
     async def scenario() -> None:
@@ -151,7 +151,7 @@ def test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over() 
     run(scenario())
 
 
-def test_a_delete_is_remembered_until_the_last_old_replica_has_given_back() -> None:
+def test_tombstone_is_kept_until_the_last_former_replica_has_handed_off() -> None:
     """That replica is cut off for eleven days while another node replaces it. Tombstones are kept for ten."""
 
     async def scenario() -> None:
@@ -171,7 +171,7 @@ def test_a_delete_is_remembered_until_the_last_old_replica_has_given_back() -> N
     run(scenario())
 
 
-def test_a_layout_waits_for_requests_that_began_before_it() -> None:
+def test_layout_change_waits_for_requests_that_began_before_it() -> None:
     """A write of n3 has reached n1, and waits for n2, which is cut off.
 
     Until the write ends, n3 does not report that it uses the new layout, and no data is copied.
@@ -198,7 +198,7 @@ def test_a_layout_waits_for_requests_that_began_before_it() -> None:
 
 
 @pytest.mark.parametrize("step", [COPYING, SWITCHED])
-def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
+def test_rebalancing_does_not_advance_until_every_node_follows_its_step(step: int) -> None:
     """Simulates a request that began under the previous step and never ends."""
 
     async def scenario() -> None:
@@ -216,7 +216,7 @@ def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
     run(scenario())
 
 
-def test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys() -> None:
+def test_hints_for_a_replaced_node_go_to_the_new_replicas() -> None:
     """The replaced node is dead, and must not keep the hints from draining."""
 
     async def scenario() -> None:

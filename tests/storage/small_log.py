@@ -5,7 +5,7 @@ from __future__ import annotations
 from sadik.errors import CorruptRecord
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
-from tests.storage.log_story import DIRECTORY, digest, open_log
+from tests.storage.log_scenario import DIRECTORY, digest, open_log
 
 FIRST = f"{DIRECTORY}/0000000001.segment"
 SNAPSHOT = f"{DIRECTORY}/0000000001.keydir"

@@ -16,7 +16,7 @@ from sadik.storage import compaction
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.removals import Removals
 from tests.clocks import HandClock
-from tests.storage.log_story import (
+from tests.storage.log_scenario import (
     DIRECTORY,
     SEGMENT_BYTES,
     as_version_1,

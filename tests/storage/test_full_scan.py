@@ -10,7 +10,7 @@ import pytest
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage import full_scan
 from sadik.storage.full_scan import DigestScan
-from tests.storage.log_story import digest, open_log
+from tests.storage.log_scenario import digest, open_log
 from tests.storage.small_log import COUNT, FIRST, written
 
 

@@ -11,7 +11,7 @@ from sadik.errors import CorruptRecord
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import ERROR
 from sadik.storage.log_engine import LogEngine
-from tests.storage.log_story import digest, open_log
+from tests.storage.log_scenario import digest, open_log
 from tests.storage.small_log import FIRST
 
 

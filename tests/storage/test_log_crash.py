@@ -10,7 +10,7 @@ import pytest
 from sadik.errors import StorageError, StorageFailed
 from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
-from tests.storage.log_story import KEYS, Story, contents, digest, open_log
+from tests.storage.log_scenario import KEYS, Scenario, contents, digest, open_log
 
 TAKEN = (0, 1, 47, 48, 64, 100)
 FAULTY = (
@@ -33,7 +33,7 @@ def test_kill_loses_no_accepted_write_and_power_cut_no_durable_one(first: int) -
     """Several runs in a row, each crashing at a random step, including those of opening and recovery."""
     for seed in range(first, first + 20):
         files = SimFiles()
-        scenario = Story(files, seed)
+        scenario = Scenario(files, seed)
         rng = random.Random(seed)
         for _ in range(4):
             files.crash_before(len(files.trace) + rng.randrange(1, 150), taken=rng.choice(TAKEN))
@@ -57,7 +57,7 @@ def test_disk_errors_are_refusals_and_lose_nothing(first: int) -> None:
     refusals = 0
     for seed in range(first, first + 20):
         files = SimFiles()
-        scenario = Story(files, seed)
+        scenario = Scenario(files, seed)
         rng = random.Random(seed)
         for _ in range(3):
             for _ in range(rng.randrange(1, 5)):
@@ -82,7 +82,7 @@ def test_disk_errors_are_refusals_and_lose_nothing(first: int) -> None:
     assert refusals > 20
 
 
-def _run_despite_refusals(scenario: Story) -> int:
+def _run_despite_refusals(scenario: Scenario) -> int:
     """Continue until the engine fails or the process crashes. Return the number of refusals."""
     refusals = 0
     try:

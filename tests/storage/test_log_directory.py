@@ -11,7 +11,7 @@ import pytest
 from sadik.errors import WrongFormat
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
-from tests.storage.log_story import DIRECTORY, digest, open_log
+from tests.storage.log_scenario import DIRECTORY, digest, open_log
 from tests.storage.small_log import written
 
 

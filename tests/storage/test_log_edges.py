@@ -18,7 +18,7 @@ from sadik.kernels import keydir
 from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_files import Log, SegmentWriter
 from sadik.storage.segment_file import LOG
-from tests.storage.log_story import Story, contents, digest, open_log, segments
+from tests.storage.log_scenario import Scenario, contents, digest, open_log, segments
 
 
 @pytest.mark.parametrize("left", [0, 64, 128])
@@ -181,7 +181,7 @@ def test_restarts_on_a_full_disk_lose_nothing_that_an_open_has_recovered() -> No
     refused = 0
     for seed in range(10):
         files = SimFiles()
-        scenario = Story(files, seed)
+        scenario = Scenario(files, seed)
         rng = random.Random(seed)
         for restart in range(5):
             if restart:
@@ -205,7 +205,7 @@ def test_restarts_on_a_full_disk_lose_nothing_that_an_open_has_recovered() -> No
     assert refused > 100
 
 
-def _run_process(scenario: Story) -> int:
+def _run_process(scenario: Scenario) -> int:
     """Run the process until it crashes, fails or has done its steps. Return the number of refused writes."""
     refused = 0
     with suppress(CrashPoint, StorageFailed):

@@ -20,7 +20,7 @@ from sadik.storage.segment_file import (
     COPY,
     SegmentHeader,
 )
-from tests.storage.log_story import DIRECTORY, as_version_1, contents, digest, open_log, settle
+from tests.storage.log_scenario import DIRECTORY, as_version_1, contents, digest, open_log, settle
 
 FIRST = f"{DIRECTORY}/0000000001.segment"
 LAST = b"\xff" * 16

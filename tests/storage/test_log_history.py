@@ -16,7 +16,7 @@ from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import CHUNK_BYTES, MARK_BYTES
 from tests.clocks import HandClock
-from tests.storage.log_story import DIRECTORY, contents, digest, open_log, settle
+from tests.storage.log_scenario import DIRECTORY, contents, digest, open_log, settle
 
 KEY = digest(1)
 

@@ -12,7 +12,7 @@ from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
-from tests.storage.log_story import DIRECTORY, digest, open_log, segments, settle
+from tests.storage.log_scenario import DIRECTORY, digest, open_log, segments, settle
 
 
 def header_of(files: SimFiles, path: str, number: int, nth: int = 0) -> int:

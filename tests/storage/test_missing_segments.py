@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from sadik.errors import CorruptRecord, StorageError, WrongFormat
 from sadik.sim.runtime.files import CrashPoint, SimFiles
 from sadik.storage.log_engine import LogEngine
-from tests.storage.log_story import (
+from tests.storage.log_scenario import (
     DIRECTORY,
     KEYS,
-    Story,
+    Scenario,
     as_version_1,
     contents,
     digest,
@@ -293,7 +293,7 @@ def test_removing_any_files_after_crashes_causes_errors_but_no_wrong_reads(data:
     runs = data.draw(st.integers(1, 3), label="lives")
     rng = random.Random(seed)
     files = SimFiles()
-    scenario = Story(files, seed)
+    scenario = Scenario(files, seed)
     for run in range(runs):
         files.crash_before(len(files.trace) + rng.randrange(30, 250))
         with suppress(CrashPoint):

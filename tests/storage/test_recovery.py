@@ -11,7 +11,7 @@ from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import LOG, SegmentHeader, segment_name
-from tests.storage.log_story import DIRECTORY, as_version_1, contents, digest, open_log
+from tests.storage.log_scenario import DIRECTORY, as_version_1, contents, digest, open_log
 from tests.storage.small_log import COUNT, FIRST, NEWEST, SNAPSHOT, outcomes, value, written
 
 ABSENT_KEY = digest(1000)

@@ -10,7 +10,7 @@ from sadik.sim.runtime.files import SimFiles
 from sadik.storage.compaction import Compactor
 from sadik.storage.removals import Removals
 from sadik.storage.segment_file import IndexEntry
-from tests.storage.log_story import contents, digest, open_log, settle
+from tests.storage.log_scenario import contents, digest, open_log, settle
 
 
 @pytest.mark.parametrize("only_compares", [True, False])

@@ -14,7 +14,7 @@ from sadik.kernels import segment
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.reserve import check_free, only_buries
-from tests.storage.log_story import DIRECTORY, digest, settle
+from tests.storage.log_scenario import DIRECTORY, digest, settle
 
 
 @pytest.mark.parametrize(

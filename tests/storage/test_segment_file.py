@@ -17,7 +17,7 @@ from sadik.storage.segment_file import (
     encode_mark,
     segment_number,
 )
-from tests.storage.log_story import DIRECTORY, digest, open_log
+from tests.storage.log_scenario import DIRECTORY, digest, open_log
 
 FIRST = f"{DIRECTORY}/0000000001.segment"
 LAST = b"\xff" * 16

@@ -17,7 +17,7 @@ from sadik.errors import StorageFailed
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import SyncRequest
 from sadik.storage.service import SyncMode, SyncService
-from tests.storage.log_story import digest, open_log
+from tests.storage.log_scenario import digest, open_log
 
 
 class FakeEngine:

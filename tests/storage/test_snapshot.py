@@ -7,7 +7,7 @@ import pytest
 from sadik.kernels import segment
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage import snapshot
-from tests.storage.log_story import contents, digest, open_log, segments
+from tests.storage.log_scenario import contents, digest, open_log, segments
 from tests.storage.small_log import COUNT, NEWEST, SNAPSHOT, outcomes, written
 
 

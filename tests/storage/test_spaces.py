@@ -6,7 +6,7 @@ import struct
 
 from sadik.kernels import keydir, segment
 from sadik.sim.runtime.files import SimFiles
-from tests.storage.log_story import DIRECTORY, digest, open_log, settle
+from tests.storage.log_scenario import DIRECTORY, digest, open_log, settle
 
 FIRST = f"{DIRECTORY}/0000000001.segment"
 LAST = b"\xff" * 16

@@ -15,7 +15,7 @@ from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import DATA_START, SegmentHeader, write_whole
 from sadik.testing.suites.engine_calls import BatchColumns, packed
-from tests.storage.log_story import DIRECTORY, contents, digest, open_log, segments, settle
+from tests.storage.log_scenario import DIRECTORY, contents, digest, open_log, segments, settle
 
 POSITION = b"position"
 PLAIN = digest(1000)

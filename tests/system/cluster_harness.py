@@ -155,7 +155,7 @@ class ClusterNode:
     tree: Path | None = None
     secret: str = ""
     process: subprocess.Popen[bytes] | None = None
-    life_start: int = 0
+    log_start_offset: int = 0
     """The offset in the log at which the latest start begins."""
     _ready_process: subprocess.Popen[bytes] | None = None
     """The process whose ready line has been seen."""
@@ -187,7 +187,7 @@ class ClusterNode:
         if self.process is None and self.tree is None:
             # A first start has no former cluster to wait for. Earlier releases lack the option.
             command += ["--rejoin-wait-ms", "0"]
-        self.process, self.life_start = launcher.start(command, self.log, cwd=self.tree)
+        self.process, self.log_start_offset = launcher.start(command, self.log, cwd=self.tree)
         if wait:
             self.wait_ready_line()
         return self
@@ -214,7 +214,7 @@ class ClusterNode:
     def log_since_ready(self) -> list[str]:
         """The complete log lines of the latest start, beginning with the ready line."""
         with open(self.log, "rb") as log:
-            log.seek(self.life_start)
+            log.seek(self.log_start_offset)
             lines = log.read().decode(errors="replace").split("\n")[:-1]
         return list(dropwhile(lambda line: " ready: " not in line, lines))
 

@@ -37,7 +37,7 @@ def address(node: ClusterNode, path: str = "") -> str:
     return f"http://{node.host}:{node.http_port}/{path}"
 
 
-def says(page: Browser, text: str, selector: str = "main") -> None:
+def wait_for_text(page: Browser, text: str, selector: str = "main") -> None:
     page.wait(f"document.querySelector({json.dumps(selector)})?.innerText.includes({json.dumps(text)})")
 
 

@@ -48,7 +48,7 @@ def slot_nodes(directory: Path, count: int, *, spares: int = 0) -> Iterator[Clus
         yield cluster
 
 
-def passed_on(cluster: Cluster) -> float:
+def forwarded_operations(cluster: Cluster) -> float:
     """The number of operations that the running nodes have forwarded."""
     return sum(node.metric("sadik_forwarded_operations_total", direction="out") for node in cluster.running())
 

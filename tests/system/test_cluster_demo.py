@@ -20,7 +20,7 @@ import redis
 from tests.system import browser
 from tests.system.cluster_harness import free_ports, wait_until
 from tests.system.conftest import needs
-from tests.system.dashboard import click, says
+from tests.system.dashboard import click, wait_for_text
 
 pytestmark = pytest.mark.deep
 
@@ -164,14 +164,14 @@ def test_demo_sites_have_latency_and_the_dashboard_can_isolate_one(tmp_path: Pat
             assert all(first.set("k", number) for number in range(5))
             assert 1 <= time.monotonic() - start_s < 2
             page.open(f"http://127.0.0.1:{demo.base_port + 1}/")
-            says(page, "Isolate site3")
+            wait_for_text(page, "Isolate site3")
             click(page, "Isolate site3")
-            says(page, "Site site3 is unreachable: n3 is down or cut off.")
+            wait_for_text(page, "Site site3 is unreachable: n3 is down or cut off.")
             assert first.set("k", "new")
             with pytest.raises(redis.ResponseError, match="UNAVAILABLE"):
                 third.get("k")
             click(page, "Reconnect site3")
-            says(page, "All 3 nodes are up")
+            wait_for_text(page, "All 3 nodes are up")
             assert third.get("k") == b"new"
     finally:
         demo.process.terminate()

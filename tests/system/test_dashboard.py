@@ -13,7 +13,7 @@ import pytest
 from tests.system import browser
 from tests.system.browser import Browser
 from tests.system.cluster_harness import Cluster, wait_until
-from tests.system.dashboard import FAINT, address, click, says
+from tests.system.dashboard import FAINT, address, click, wait_for_text
 
 pytestmark = [
     pytest.mark.deep,
@@ -63,7 +63,7 @@ def test_any_node_shows_the_whole_cluster_and_names_a_node_that_is_down(
 ) -> None:
     """The page begins with the problem, and drops it when the node is back."""
     page.open(address(cluster[1]))
-    says(page, "The cluster is healthy.")
+    wait_for_text(page, "The cluster is healthy.")
     assert page.text("#source") == "connected to n2"
     for node in cluster.nodes:
         assert cluster[0].command(b"SET", node.name.encode(), b"x") == b"+OK"
@@ -71,28 +71,28 @@ def test_any_node_shows_the_whole_cluster_and_names_a_node_that_is_down(
     assert "none pending" in page.text(".figures")
     page.wait("Number(document.querySelector('.requests dd').innerText) > 0")
     cluster[2].kill()
-    says(page, "Node n3 is down.")
+    wait_for_text(page, "Node n3 is down.")
     assert page.text("main").startswith("Node n3 is down.")
     assert "2 of 3 nodes are up, and every key has a quorum." in page.text(".verdict")
     assert cluster[0].command(b"SET", b"missed", b"x") == b"+OK"
-    says(page, "1 hint for n3")
+    wait_for_text(page, "1 hint for n3")
     assert "1 awaiting handoff" in " ".join(page.text(".figures").split())
-    says(page, "Every key has 2 of its 3 replicas.", ".health")
+    wait_for_text(page, "Every key has 2 of its 3 replicas.", ".health")
     assert " ".join(page.text(".blocks").split()) == "n1 all keys n2 all keys n3 down"
     page.run("location.hash = '#/layout'")
-    says(page, "n3 down", ".layout table")
+    wait_for_text(page, "n3 down", ".layout table")
     assert "n2 up" in page.text(".layout table")
     page.run("location.hash = '#/'")
     cluster[2].start()
-    says(page, "The cluster is healthy.")
-    says(page, "1 hint for node n3 is delivered", ".events")
+    wait_for_text(page, "The cluster is healthy.")
+    wait_for_text(page, "1 hint for node n3 is delivered", ".events")
     assert "/v1/" not in page.text(".events")
 
 
 def test_errors_of_clients_are_shown_with_their_cause(cluster: Cluster, page: Browser) -> None:
     page.open(address(cluster[1]))
     assert cluster[0].pipeline([(b"SET", b"text", b"x"), (b"LPOP", b"text")])[1].startswith(b"-WRONGTYPE")
-    says(page, "WRONGTYPE", ".errors")
+    wait_for_text(page, "WRONGTYPE", ".errors")
     assert "WRONGTYPE 1 request rejected n1" in " ".join(page.text(".errors").split())
     assert cluster[0].command(b"DEL", b"text") == b":1"
 
@@ -101,9 +101,9 @@ def test_history_survives_a_page_load_and_a_node_restart(cluster: Cluster, page:
     """Another node shows the last hour with its events, and the values can be read by keyboard."""
     wait_until(lambda: "down" in json.dumps(cluster[0].document("GET", "/v1/history")["marks"]), 60, "a mark")
     page.open(address(cluster[1]))
-    says(page, "Last 10 minutes")
+    wait_for_text(page, "Last 10 minutes")
     page.wait("document.querySelectorAll('.hour polyline').length > 2")
-    says(page, "n3 down", ".hour")
+    wait_for_text(page, "n3 down", ".hour")
     page.run("document.querySelector('.hour input').focus()")
     page.press("ArrowLeft", 37)
     page.wait("document.querySelector('.hour line.cursor')")
@@ -141,7 +141,7 @@ def test_a_crowded_page_keeps_labels_apart_and_uses_singular_forms(cluster: Clus
     page.call("Page.enable")
     page.call("Page.addScriptToEvaluateOnNewDocument", source=CROWDED)
     page.open(address(cluster[0]))
-    says(page, "storage-1 down", ".hour")
+    wait_for_text(page, "storage-1 down", ".hour")
     statistics = " ".join(page.text(".figures").split())
     assert "1 key with 2 values" in statistics
     assert "1 request in the last minute" in statistics
@@ -160,11 +160,11 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     for value in (b"one", MARKUP.encode()):
         assert cluster[0].request("PUT", key, body=value, headers={"X-Sadik-Meta-by": "ann"})[0] == 204
     page.open(address(cluster[0], "#/keys"))
-    says(page, MARKUP)
+    wait_for_text(page, MARKUP)
     page.run("document.querySelector('[name=name]').focus()")
     page.type(MARKUP)
     page.press("Enter", 13)
-    says(page, "2 siblings")
+    wait_for_text(page, "2 siblings")
     assert page.run("document.querySelector('main pre').innerText") == MARKUP
     assert page.run("document.querySelectorAll('main img, main b').length") == 0
     assert page.text(".versions").count("stored") == 3
@@ -172,13 +172,13 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     assert cluster[1].request("PUT", key, body=b"late")[0] == 204
     page.run("document.querySelectorAll('.siblings button')[1].focus()")
     page.press("Enter", 13)
-    says(page, "a concurrent write added a sibling")
+    wait_for_text(page, "a concurrent write added a sibling")
     found = cluster[2].request("GET", key, headers={"Accept": "application/json"})[2]
     assert sorted(sibling["value"] for sibling in json.loads(found)["siblings"]) == ["b25l", "bGF0ZQ=="]
     page.run("document.querySelector('textarea').select()")
     page.type("one, and late")
     click(page, "Write merged value")
-    says(page, "Saved. The key has one value.")
+    wait_for_text(page, "Saved. The key has one value.")
     status, _, body = cluster[2].request("GET", key)
     assert (status, body) == (200, b"one, and late")
     assert page.run("document.title") != "caught"
@@ -206,7 +206,7 @@ def test_keys_are_rendered_according_to_their_type(cluster: Cluster, page: Brows
     ):
         page.open(address(cluster[0], f"#/keys/0/{key}"))
         for text in expected:
-            says(page, text)
+            wait_for_text(page, text)
     # The browser logs the HTTP error statuses, but they are not errors of the page.
     assert all(
         "404" in complaint or "409" in complaint or "406" in complaint for complaint in page.complaints
@@ -222,7 +222,7 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     assert cluster[0].command(b"ZADD", b"best", *scores) == b":30"
     assert cluster[0].command(b"HSET", b"bob", b"city", b"Ulm") == b":1"
     page.open(address(cluster[0], "#/find/0/shop"))
-    says(page, "Keys with prefix shop")
+    wait_for_text(page, "Keys with prefix shop")
     found = set()
     for number in range(1, 9):
         rows = "[...document.querySelectorAll('main tbody a')].map((one) => one.innerText)"
@@ -232,10 +232,10 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
         ):
             break
         click(page, "Next page")
-        says(page, f"page {number + 1}")
+        wait_for_text(page, f"page {number + 1}")
     assert found == {f"shop:{number}" for number in range(120)}
     page.open(address(cluster[0], "#/keys/0/best"))
-    says(page, "Sorted set of 30 members")
+    wait_for_text(page, "Sorted set of 30 members")
     assert page.run("document.querySelector('.items tbody tr').innerText").split()[:3] == [
         "1",
         "player29",
@@ -243,16 +243,16 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     ]
     assert "Values" not in page.text(".versions")
     page.open(address(cluster[0], "#/keys/0/bob"))
-    says(page, "Hash of 1 field")
+    wait_for_text(page, "Hash of 1 field")
     click(page, "Edit")
     page.run("document.querySelector('.row [name=value]').select()")
     page.type("Graz")
     page.press("Enter", 13)
-    says(page, "Saved city.")
+    wait_for_text(page, "Saved city.")
     assert cluster[1].command(b"HGET", b"bob", b"city") == b"Graz"
     click(page, "Delete key")
     click(page, "Delete permanently")
-    says(page, "Key deleted.")
+    wait_for_text(page, "Key deleted.")
     assert cluster[1].command(b"EXISTS", b"bob") == b":0"
     # The browser logs the 404 of the deleted key, but it is not an error of the page.
     assert all("404" in complaint for complaint in page.complaints)
@@ -262,23 +262,23 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
 def test_layout_change_is_planned_and_committed_from_the_page(cluster: Cluster, page: Browser) -> None:
     """A fourth node is added, step by step, and has its share at the end."""
     page.open(address(cluster[0], "#/layout"))
-    says(page, "Nothing is planned.")
+    wait_for_text(page, "Nothing is planned.")
     fourth = cluster.add()
     fourth.start()
     page.run("document.querySelector('[name=action]').value = 'join'")
     page.run("document.querySelector('[name=action]').dispatchEvent(new Event('change'))")
     page.wait("document.querySelector('[name=node]')?.value === 'n4'")
     click(page, "Plan")
-    says(page, "Plan for layout 3")
+    wait_for_text(page, "Plan for layout 3")
     assert "48 replicas to move" in page.text(".plan")
     click(page, "Discard plan")
-    says(page, "Nothing is planned.")
+    wait_for_text(page, "Nothing is planned.")
     click(page, "Plan")
     click(page, "Commit layout 3")
-    says(page, "Layout 3")
+    wait_for_text(page, "Layout 3")
     wait_until(lambda: cluster[0].layout()["step"] == "settled", 60, "the data has moved")
     assert [node["partitions"] for node in cluster[0].layout()["nodes"]] == [48] * 4
-    says(page, "75.0 % of the keys")
+    wait_for_text(page, "75.0 % of the keys")
 
 
 def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: ExitStack) -> None:
@@ -287,8 +287,8 @@ def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: Ex
         "POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5}
     )
     page.open(address(two_nodes[0], "#/layout"))
-    says(page, "Change the placement to tokens with 5 vnodes")
-    says(page, "Probability of data loss with 2 dead nodes: 100 %")
+    wait_for_text(page, "Change the placement to tokens with 5 vnodes")
+    wait_for_text(page, "Probability of data loss with 2 dead nodes: 100 %")
     click(page, "Commit layout 3")
     page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
     paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
@@ -302,7 +302,7 @@ def test_pages_are_readable_in_dark_mode_and_on_a_phone(cluster: Cluster, page: 
         assert cluster[0].request("PUT", "/v1/kv/0/contrast", body=value)[0] == 204
     for path, shown in (("#/", "Stale reads"), ("#/keys/0/contrast", "2 siblings"), ("#/layout", "Capacity")):
         page.open(address(cluster[0], path))
-        says(page, shown)
+        wait_for_text(page, shown)
         for scheme in ("light", "dark"):
             page.prefer(scheme)
             assert page.run(FAINT) == [], f"{path} {scheme}"
@@ -324,12 +324,12 @@ def test_rings_show_sites_and_dead_nodes(sites: Cluster, page: Browser) -> None:
     sites[0].document("POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5})
     page.open(address(sites[0], "#/layout"))
     click(page, "Commit layout 3")
-    says(page, "track 2")
+    wait_for_text(page, "track 2")
     wait_until(lambda: sites[0].layout()["step"] == "settled", 60, "the data has moved")
     healthy = ["Site ams n1 n3", "Site fra n2 n4", "Site ams track 1 n1 n3", "Site fra track 2 n2 n4"]
     assert legends() == healthy
     sites[3].kill()
-    says(page, "n4 down", ".legend")
+    wait_for_text(page, "n4 down", ".legend")
     assert legends() == [row.replace("n4", "n4 down") for row in healthy]
     for ring, owner in ((".owners", "n4, Site fra, down"), (".tokens", "Site fra")):
         (label,) = each(ring, "one.ariaLabel")
@@ -351,13 +351,13 @@ def test_nodes_buckets_and_keys_are_shown_by_site(sites: Cluster, page: Browser)
     assert sites[0].request("PUT", "/v1/buckets/carts", body=properties)[0] == 200
     assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204
     page.open(address(sites[0]))
-    says(page, "RTT to fra", ".nodes")
+    wait_for_text(page, "RTT to fra", ".nodes")
     rows = page.run("[...document.querySelectorAll('.nodes tbody th')].map((one) => one.innerText)")
     assert [row.split()[0] for row in rows] == ["ams", "n1", "n3", "fra", "n2", "n4"]
-    says(page, "ams → fra", ".sites")
+    wait_for_text(page, "ams → fra", ".sites")
     assert page.run("document.querySelectorAll('.sites line.well').length") == 2
     page.open(address(sites[0], "#/layout"))
-    says(page, "first replica outermost")
+    wait_for_text(page, "first replica outermost")
     assert (
         page.run(
             "[...document.querySelectorAll('.owners path')].filter((one) => one.getTotalLength()).length"
@@ -365,23 +365,23 @@ def test_nodes_buckets_and_keys_are_shown_by_site(sites: Cluster, page: Browser)
         == 4
     )
     page.open(address(sites[0], "#/keys/carts/"))
-    says(page, "Each key has replicas in ams (2) and fra (1).")
-    says(page, "Read quorum: a majority in the local site. Write quorum: a majority in each site.")
+    wait_for_text(page, "Each key has replicas in ams (2) and fra (1).")
+    wait_for_text(page, "Read quorum: a majority in the local site. Write quorum: a majority in each site.")
     page.open(address(sites[0], "#/keys/carts/ann"))
-    says(page, "has 3 replicas")
+    wait_for_text(page, "has 3 replicas")
     found = page.run("[...document.querySelectorAll('.versions tr')].map((one) => one.innerText)")
     assert sorted(found[1].split()[1:4]) == ["ams", "ams", "fra"]
     page.open(address(sites[0]))
     for node in (sites[1], sites[3]):
         node.kill()
-    says(page, "Site fra is unreachable", ".verdict h2")
-    says(page, "0 of 2 up", ".sites")
+    wait_for_text(page, "Site fra is unreachable", ".verdict h2")
+    wait_for_text(page, "0 of 2 up", ".sites")
 
 
 def test_content_security_policy_is_enforced(cluster: Cluster, page: Browser) -> None:
     """Even an injected script cannot set innerHTML, add inline styles or fetch from another origin."""
     page.open(address(cluster[0]))
-    says(page, "Nodes")
+    wait_for_text(page, "Nodes")
     refused = "(() => { try { document.body.innerHTML = '<p>'; return false } catch { return true } })()"
     assert page.run(refused)
     page.run(
@@ -413,11 +413,11 @@ def test_login_is_requested_once_and_kept_for_the_tab(
         page.type(given)
         page.press("Enter", 13)
         page.wait(then)
-    says(page, "The cluster is healthy.")
+    wait_for_text(page, "The cluster is healthy.")
     page.open("about:blank")
     page.wait("document.URL === 'about:blank'")
     page.open(address(single_node[0]))
-    says(page, "The cluster is healthy.")
+    wait_for_text(page, "The cluster is healthy.")
     assert not page.run("document.getElementById('secret').open")
     assert page.run("localStorage.length + document.cookie.length") == 0
 
@@ -435,11 +435,11 @@ def test_login_is_requested_once_and_kept_for_the_tab(
     page.press("Tab", 9)
     page.type("her own password")
     page.press("Enter", 13)
-    says(page, "user 'ann' may not read all buckets")
+    wait_for_text(page, "user 'ann' may not read all buckets")
     page.open(address(single_node[0], "#/keys/0/tea"))
-    says(page, "2 siblings")
+    wait_for_text(page, "2 siblings")
     click(page, "Keep this")
-    says(page, "user 'ann' may not write bucket '0'")
+    wait_for_text(page, "user 'ann' may not write bucket '0'")
     page.run("0")
     expected = ("401", "403")
     assert [
@@ -461,7 +461,7 @@ def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser, ser
         nodes[0].command(*line.encode().split())
     page.open(address(nodes[1], "#/buckets"))
     for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 5"):
-        says(page, text)
+        wait_for_text(page, text)
     page.size(360, 700, phone=True)
     assert page.run("document.documentElement.scrollWidth") <= 360
     nodes[0].command(b"DEL", b"events")

@@ -15,7 +15,7 @@ import pytest
 
 from sadik.cli.main import main
 from sadik.testing import Cluster
-from tests.cli.conftest import Ran
+from tests.cli.conftest import CliResult
 from tests.rdb.samples import LATER_MS, VERSIONS, connect, contents, fill, server
 
 pytestmark = pytest.mark.deep
@@ -38,7 +38,7 @@ def cluster_call(nodes):
 @pytest.fixture
 def sadik(nodes, cluster_call, capsys):
     def run(*arguments):
-        return Ran(main(["--node", nodes.nodes["n1"].http, *map(str, arguments)]), *capsys.readouterr())
+        return CliResult(main(["--node", nodes.nodes["n1"].http, *map(str, arguments)]), *capsys.readouterr())
 
     return run
 

@@ -26,9 +26,9 @@ from tests.system.slot_harness import (
     HOST,
     PASSWORD,
     USER,
+    forwarded_operations,
     guarded_node,
     masters_at,
-    passed_on,
     port_of,
     slot_nodes,
     wait_for_sets,
@@ -54,7 +54,7 @@ def client(five: Cluster, request: pytest.FixtureRequest) -> Iterator[RedisClust
 
 
 def test_commands_of_all_types_reach_the_right_node(five: Cluster, client: RedisCluster) -> None:
-    before = passed_on(five)
+    before = forwarded_operations(five)
     for key in KEYS[:40]:
         assert client.set(key, "a", ex=1000)
         assert client.append(key, "b") == 2
@@ -68,7 +68,7 @@ def test_commands_of_all_types_reach_the_right_node(five: Cluster, client: Redis
         assert client.zrange(f"sorted:{key}", 0, -1) == ["a", "b"]
         assert client.pfadd(f"seen:{key}", "a") == 1
         assert client.delete(key) == 1
-    assert passed_on(five) == before
+    assert forwarded_operations(five) == before
 
 
 def test_pipelines_and_commands_on_all_nodes(client: RedisCluster) -> None:
@@ -134,9 +134,9 @@ def test_sadik_client_routes_by_slots_and_hash_tags(five: Cluster) -> None:
     five[0].document("PUT", "/v1/buckets/tagged", {"tags": True})
     for bucket in ("1", "tagged"):
         with SyncClient([f"{HOST}:{five[0].resp_port}"], bucket=bucket) as client:
-            before = passed_on(five)
+            before = forwarded_operations(five)
             assert [client.counter(f"{{{key}}}:visits").add(1) for key in KEYS[:50]] == [1] * 50
-            assert passed_on(five) == before
+            assert forwarded_operations(five) == before
 
 
 def output(*command: object) -> str:
@@ -157,11 +157,11 @@ def test_redis_cli(five: Cluster) -> None:
 
 @needs("redis-benchmark")
 def test_redis_benchmark(five: Cluster) -> None:
-    before = passed_on(five)
+    before = forwarded_operations(five)
     options = ["-q", "-n", 2000, "-r", 10_000, "-c", 10, "-t", "set,get,incr"]
     report = output("redis-benchmark", "--cluster", "-h", HOST, "-p", port_of(five[0]), *options)
     assert report.count("requests per second") == 3
-    assert passed_on(five) - before <= 60
+    assert forwarded_operations(five) - before <= 60
 
 
 def test_tls_and_a_user(tmp_path: Path) -> None:

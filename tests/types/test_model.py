@@ -439,7 +439,7 @@ def test_merge_laws(seed):
     assert merged(first, second) == merged(second, first)
 
 
-def test_one_owner_is_not_enough_to_fold():
+def test_a_single_folding_node_does_not_prevent_double_counting():
     """One node adds the total of an ended series to its own. A replica has a later total of that series,
     which is then counted again. No choice of the folding node helps; all nodes must have seen the last
     total."""

@@ -11,12 +11,12 @@ from sadik.api.overview import buckets
 from sadik.node.buckets.bucket import ConversionPhase
 from tests.api.node_reports import by_name, overview_of
 from tests.commands.nodes import serving
-from tests.features.keyspace.stories import begin_slowly, filled, set_properties, wait_for_phase
+from tests.features.keyspace.scenarios import begin_slowly, filled, set_properties, wait_for_phase
 from tests.node.cluster import run
 
 
 def watch(nodes, disk=None):
-    return {name: overview_of(nodes, name, disk=disk) for name in nodes.lives}["n1"]
+    return {name: overview_of(nodes, name, disk=disk) for name in nodes.running}["n1"]
 
 
 async def bucket_problems(overview):

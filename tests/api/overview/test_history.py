@@ -26,7 +26,7 @@ class NodeHistory:
     """One node's history, wired up as in its process, and the request latencies that it samples."""
 
     def __init__(self, nodes: Cluster, name: str) -> None:
-        node, clock = nodes.node(name), nodes.lives[name].clock
+        node, clock = nodes.node(name), nodes.running[name].clock
         self.seconds = HistogramChild(SECONDS)
         self.recorder = CounterSampler(clock, node.instruments, lambda: [self.seconds])
         self.history = RecentHistory(node, clock, self.recorder)

@@ -13,7 +13,7 @@ def test_sampler_drops_samples_after_a_minute() -> None:
     async def scenario() -> None:
         async with Cluster(1) as nodes:
             node, seconds = nodes.node("n1"), HistogramChild(SECONDS)
-            recorder = CounterSampler(nodes.lives["n1"].clock, node.instruments, lambda: [seconds])
+            recorder = CounterSampler(nodes.running["n1"].clock, node.instruments, lambda: [seconds])
             assert recorder.recent().history == []
             recorder.start()
             node.instruments.missed.value += 3

@@ -15,7 +15,7 @@ from tests.node.cluster import Cluster, run
 
 def report_of(nodes: Cluster, disk: Disk | None = None) -> NodeReport:
     node = nodes.node("n1")
-    recorder = CounterSampler(nodes.lives["n1"].clock, node.instruments, list)
+    recorder = CounterSampler(nodes.running["n1"].clock, node.instruments, list)
     return report(node, recorder, started_ms=7, disk=disk, events=[])
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from tests.api.node_reports import by_name, overview_of
-from tests.features.processes.stories import KEYS, arrange, fill, held
+from tests.features.processes.scenarios import KEYS, arrange, fill, held
 from tests.node.cluster import Cluster, run
 
 
@@ -21,7 +21,7 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
         async with Cluster(3) as cluster:
             await arrange(cluster, n1=3, n2=2)
             await fill(cluster)
-            overviews = {name: overview_of(cluster, name) for name in cluster.lives}
+            overviews = {name: overview_of(cluster, name) for name in cluster.running}
             operator = cluster.node("n2~2").administration
             current = overviews["n2~2"].document
             await cluster.pass_s(5)
@@ -57,7 +57,7 @@ def test_single_node_causes_no_warning_and_may_not_stop() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             await arrange(cluster, n1=2)
-            overviews = {name: overview_of(cluster, name) for name in cluster.lives}
+            overviews = {name: overview_of(cluster, name) for name in cluster.running}
             operator = cluster.node("n1").administration
             current = overviews["n1"].document
             await cluster.pass_s(5)

@@ -11,7 +11,7 @@ from sadik.ids import NodeId
 from sadik.members.bootstrap import away_ms, encode_alive
 from sadik.members.persistence import ALIVE
 from sadik.node.identity import stored_cluster_state
-from tests.features.processes.stories import (
+from tests.features.processes.scenarios import (
     KEYS,
     arrange,
     fill,
@@ -209,7 +209,7 @@ def test_single_node_purges_tombstones_at_once_and_may_be_down_indefinitely() ->
             await arrange(cluster, n1=2)
             assert await cluster.connect("n1").call(b"DEL", *KEYS) == b":%d\r\n" % len(KEYS)
             await cluster.wait_until(lambda: not any(held(cluster, "n1").values()), within_s=200)
-            assert [cluster.node(name).store.trees for name in cluster.lives] == [None, None]
+            assert [cluster.node(name).store.trees for name in cluster.running] == [None, None]
             stored = stored_cluster_state(cluster.node("n1").engine) | {ALIVE: encode_alive(0)}
             assert away_ms(stored, NodeId("n1"), 1 << 40) == 0
 

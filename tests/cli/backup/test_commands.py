@@ -13,8 +13,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from sadik.features.backups.checkpoints import DISK_IS_FULL
-from tests.backup.stories import node_directory
-from tests.cli.scripted_node import Answer, Asked, ScriptedNode, problem
+from tests.backup.scenarios import node_directory
+from tests.cli.scripted_node import Answer, RecordedRequest, ScriptedNode, problem
 
 SMALL_FILES = ("MANIFEST", "FORMAT", "BIRTH")
 MEMBER = {"node": "n1", "state": "alive"}
@@ -42,7 +42,7 @@ class Source:
         scripted.answers["GET", "/v1/checkpoints"] = self._read
         scripted.answers["DELETE", "/v1/checkpoints"] = self._release
 
-    def _begin(self, asked: Asked) -> Answer:
+    def _begin(self, asked: RecordedRequest) -> Answer:
         log = asked.json()["of"]
         small = [
             name
@@ -62,12 +62,12 @@ class Source:
             }
         )
 
-    def _read(self, asked: Asked) -> Answer:
+    def _read(self, asked: RecordedRequest) -> Answer:
         query = {name: value for name, (value,) in parse_qs(urlsplit(asked.path).query).items()}
         offset = int(query["offset"])
         return Answer(body=(self.place / query["file"]).read_bytes()[: self.cut][offset : offset + 1000])
 
-    def _release(self, asked: Asked) -> Answer:
+    def _release(self, asked: RecordedRequest) -> Answer:
         self.held.remove(parse_qs(urlsplit(asked.path).query)["checkpoint"][0])
         return Answer(204)
 

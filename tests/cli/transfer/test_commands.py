@@ -14,26 +14,26 @@ import pytest
 from sadik.cli.remote import HttpReply
 from sadik.cli.transfer import json_lines, line_requests
 from sadik.cli.transfer.line_requests import pages_of
-from tests.cli.conftest import Ran
-from tests.cli.scripted_node import Answer, Asked, ScriptedNode
+from tests.cli.conftest import CliResult
+from tests.cli.scripted_node import Answer, RecordedRequest, ScriptedNode
 
 
 @pytest.fixture
-def piped(sadik: Callable[..., Ran], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Ran]:
+def piped(sadik: Callable[..., CliResult], monkeypatch: pytest.MonkeyPatch) -> Callable[..., CliResult]:
     """Runs the program with something on standard input."""
 
-    def run(data: bytes, *arguments: str) -> Ran:
+    def run(data: bytes, *arguments: str) -> CliResult:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
         return sadik(*arguments)
 
     return run
 
 
-def written(request: Asked) -> Answer:
+def written(request: RecordedRequest) -> Answer:
     return Answer(document={"lines": len(request.body.split()), "expired": 0})
 
 
-def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
+def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[..., CliResult]) -> None:
     pages = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(body=b"2\n"), Answer(body=b"3\n")]
     scripted.answers["GET", "/v1/lines/a%20b"] = pages
     assert sadik("export", "a b", "a b").out == "1\n2\n3\n"
@@ -60,7 +60,7 @@ def test_an_export_fetches_exactly_one_page_ahead():
     assert cursors.get(timeout=30) == "0:11"
 
 
-def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
+def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., CliResult]) -> None:
     """A misspelt bucket is an error, reported after the other buckets are printed. An empty bucket is not."""
     scripted.on("GET", "/v1/buckets", {"buckets": ["carts", "emptied"]})
     for name in ("crats", "CARTS", "zzz", "emptied", "7"):
@@ -79,7 +79,7 @@ def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callabl
     )
 
 
-def test_an_export_that_fails_says_so(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
+def test_an_export_that_fails_says_so(scripted: ScriptedNode, sadik: Callable[..., CliResult]) -> None:
     problem = {"code": "CORRUPT", "detail": "the record cannot be read", "outcome": "refused"}
     answers = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(500, problem)]
     scripted.answers["GET", "/v1/lines/b"] = answers
@@ -87,7 +87,7 @@ def test_an_export_that_fails_says_so(scripted: ScriptedNode, sadik: Callable[..
     assert (result.code, result.out, "cannot be read" in result.err) == (1, "1\n", True)
 
 
-def test_lines_go_to_their_buckets(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
+def test_lines_go_to_their_buckets(scripted: ScriptedNode, piped: Callable[..., CliResult]) -> None:
     scripted.answers["POST", "/v1/lines/a"] = scripted.answers["POST", "/v1/lines/%FF"] = written
     lines = [b'{"bucket":"a","n":1}', b'{"bucket":"a"}', b'{"bucket":"/w==","encoding":"base64"}']
     result = piped(b"\xef\xbb\xbf" + b"\r\n".join(lines), "import")
@@ -112,7 +112,7 @@ def test_lines_go_to_their_buckets(scripted: ScriptedNode, piped: Callable[..., 
     ],
 )
 def test_input_may_be_gzipped_utf16_or_crlf(
-    scripted: ScriptedNode, piped: Callable[..., Ran], saved: Callable[[bytes], bytes]
+    scripted: ScriptedNode, piped: Callable[..., CliResult], saved: Callable[[bytes], bytes]
 ) -> None:
     """PowerShell writes the output of a program as UTF-16 with CRLF."""
     scripted.answers["POST", "/v1/lines/0"] = written
@@ -121,14 +121,16 @@ def test_input_may_be_gzipped_utf16_or_crlf(
     assert scripted.asked[0].body.split() == lines
 
 
-def test_long_input_is_sent_in_parts(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
+def test_long_input_is_sent_in_parts(scripted: ScriptedNode, piped: Callable[..., CliResult]) -> None:
     scripted.answers["POST", "/v1/lines/a"] = written
     line = b'{"bucket":"a","value":"%s"}' % (b"x" * 300_000)
     assert piped(b"\n".join([line] * 10), "import").out == "10 lines written\n"
     assert [request.body.count(b"{") for request in scripted.asked] == [3, 3, 3, 1]
 
 
-def test_import_waits_and_retries_when_throttled(scripted: ScriptedNode, piped: Callable[..., Ran]) -> None:
+def test_import_waits_and_retries_when_throttled(
+    scripted: ScriptedNode, piped: Callable[..., CliResult]
+) -> None:
     limit = Answer(429, {"code": "THROTTLED", "detail": "later", "outcome": "refused", "retry_after_ms": 20})
     good = Answer(document={"lines": 1, "expired": 0})
     scripted.answers["POST", "/v1/lines/a"] = [limit, limit, good]
@@ -139,7 +141,7 @@ def test_import_waits_and_retries_when_throttled(scripted: ScriptedNode, piped: 
 
 
 def test_refused_line_is_reported_with_its_number_in_the_file(
-    scripted: ScriptedNode, piped: Callable[..., Ran]
+    scripted: ScriptedNode, piped: Callable[..., CliResult]
 ) -> None:
     problem = {"code": "WRONGTYPE", "detail": "another type", "outcome": "refused", "line": 2}
     scripted.answers["POST", "/v1/lines/a"] = written
@@ -164,7 +166,7 @@ def test_refused_line_is_reported_with_its_number_in_the_file(
     ],
 )
 def test_input_that_is_not_an_export_is_refused(
-    scripted: ScriptedNode, piped: Callable[..., Ran], data: bytes, reason: str | None
+    scripted: ScriptedNode, piped: Callable[..., CliResult], data: bytes, reason: str | None
 ) -> None:
     scripted.answers["POST", "/v1/lines/a"] = written
     result = piped(data, "import")

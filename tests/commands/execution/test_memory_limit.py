@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.http.exact_nodes import ask
+from tests.api.http.socketless import ask
 from tests.commands.nodes import BUCKETS, WAYS, Error, Nodes, Status, serving
 from tests.node.cluster import run
 

@@ -15,7 +15,7 @@ from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.comms.messages import Kind
 from sadik.env.awaiting import until
 from sadik.metrics import Registry
-from tests.api.http.exact_nodes import ask
+from tests.api.http.socketless import ask
 from tests.commands.nodes import BUCKETS, WAYS, Error, Nodes, serving, wrapped
 from tests.node.cluster import run
 
@@ -34,7 +34,7 @@ COMMANDS = (
 
 
 def counter_of(nodes: Nodes, name: str) -> ClientErrors:
-    return nodes.lives[name].server.instruments.client_errors
+    return nodes.running[name].server.instruments.client_errors
 
 
 def codes_in(reply: Any) -> list[str]:
@@ -114,7 +114,7 @@ def test_an_update_whose_coordinator_dies_is_in_the_overview_of_every_node() -> 
             overviews = [
                 OverviewService(
                     nodes.node(name),
-                    clock=nodes.lives[name].clock,
+                    clock=nodes.running[name].clock,
                     requests=list,
                     disk=lambda: None,
                     errors=counter_of(nodes, name).counts,

@@ -17,9 +17,9 @@ from sadik.node.quorums.options import DEFAULT
 from tests.api.cluster_port import keys_at, slot_cluster
 from tests.api.resp_harness import SERVERS, Redis, decode, encode_words, running_redis
 from tests.commands.nodes import BUCKETS, OK, WAYS, Error, parse, serving
-from tests.commands.subscribers import SETTING, heard, subscriber
+from tests.commands.subscribers import SETTING, received_events, subscriber
 from tests.commands.walk import FORMS, Command, Walk, forms_in
-from tests.features.processes.stories import arrange
+from tests.features.processes.scenarios import arrange
 from tests.node.cluster import run
 
 EDGES = """
@@ -86,7 +86,7 @@ def compare(port: int, letters: str, blocks: list[list[Command]], count: int, bu
                 replies = await callers[number % count].run(way, block, keys)
                 # Commands on different keys may run at different nodes.
                 order = list if count == 1 or (tag and way != "pipeline") else sorted
-                assert order(await heard(listener)) == order(events), (way, block, replies)
+                assert order(await received_events(listener)) == order(events), (way, block, replies)
 
     run(scenario())
 
@@ -140,11 +140,11 @@ def test_only_committed_writes_have_events_and_only_once() -> None:
             await nodes.heal_behind("n3")
             assert isinstance(await caller("EVAL", "redis.call('set', KEYS[1], 1) error('x')", 1, "k"), Error)
             assert await caller("SADD", "of another class", "a") == 1
-            assert await heard(listener) == []
+            assert await received_events(listener) == []
             # The coordinator is behind for some keys, so their handlers run twice.
             assert [await caller("RPUSH", number, "b") for number in range(9)] == [2] * 9
             assert await caller("RPUSH", "long", *range(2500)) == 2500
-            assert await heard(listener) == [f"rpush {key}" for key in (*range(9), "long")]
+            assert await received_events(listener) == [f"rpush {key}" for key in (*range(9), "long")]
 
     run(scenario())
 
@@ -157,10 +157,10 @@ def test_http_and_waiting_clients_have_events() -> None:
             await http.delete(b"0", b"k", context=written.context, options=DEFAULT)
             assert await nodes.server("n2").find_refused(b"0", [[b"SET", b"line", b"1"]]) is None
             pop = asyncio.create_task(nodes.caller("n1")("BRPOP", "l", 0))
-            assert await heard(listener) == ["set k", "del k", "set line"]
+            assert await received_events(listener) == ["set k", "del k", "set line"]
             await nodes.caller("n2")("LPUSH", "l", "a")
             assert await pop == ["l", "a"]
-            assert await heard(listener) == ["lpush l", "rpop l", "del l"]
+            assert await received_events(listener) == ["lpush l", "rpop l", "del l"]
 
     run(scenario())
 
@@ -177,11 +177,13 @@ def test_each_key_expires_once(bucket: str, count: int, dead: str) -> None:
             writes = [form.replace("@", str(key)).split() for key, form in enumerate(forms)]
             await caller.pipeline([*writes, *(["PEXPIRE", key, 300] for key in range(20))])
             await caller.pipeline([["SET", "short", "v", "PX", 300], ["DEL", 19], ["PERSIST", 18]])
-            assert await heard(listener, 0.2) == []
+            assert await received_events(listener, 0.2) == []
             await nodes.pass_s(0.2)
             # These keys are written again before their records are removed.
             await caller.run("alone", writes[:5] * 2)
-            assert Counter(await heard(listener, 4)) == {f"expired {key}": 1 for key in (*range(18), "short")}
+            assert Counter(await received_events(listener, 4)) == {
+                f"expired {key}": 1 for key in (*range(18), "short")
+            }
 
     run(scenario())
 
@@ -195,10 +197,10 @@ def test_fields_expire_once_and_invalidate(bucket: str) -> None:
             await cache.run("alone", [["HELLO", 3], ["CLIENT", "TRACKING", "ON"]])
             await cache("HSETEX", "h", "PX", 100, "FIELDS", 2, "a", 1, "b", 1)
             await cache("HSETEX", "h", "PX", 3000, "FIELDS", 2, "c", 1, "d", 1)
-            await heard(listener)
+            await received_events(listener)
             for length, events in ((4, ["hexpired h"]), (2, ["hexpired h", "del h"])):
                 assert await cache("HLEN", "h") == length
-                assert await heard(listener, 2.7) == events
+                assert await received_events(listener, 2.7) == events
                 assert await cache.drain() == [["invalidate", ["h"]]]
 
     run(scenario())
@@ -212,7 +214,7 @@ def test_each_evicted_key_is_announced_once_and_invalidated() -> None:
             await caller.pipeline([["SET", key, "v" * 900] for key in range(100)])
             await cache.run("alone", [["HELLO", 3], ["CLIENT", "TRACKING", "ON"], ["EXISTS", *range(100)]])
             assert await caller("CONFIG", "SET", "maxmemory", 50_000, "maxmemory-policy", "allkeys-lru") == OK
-            events = await heard(listener, 3)
+            events = await received_events(listener, 3)
             gone = [str(key) for key in range(100) if not await caller("EXISTS", key)]
             assert len(gone) > 30
             assert sorted(events) == sorted(f"evicted {key}" for key in gone)
@@ -227,7 +229,7 @@ def test_subscriber_receives_events_only_for_its_buckets() -> None:
             listener = await subscriber(nodes, "K$")
             nodes.server("n1").sessions()[-1].user = Account("ann", 1, read=(b"own",)).user()
             await nodes.caller("n1").pipeline([["SET", "a", 1], ["SADIK.USE", "own"], ["SET", "b", 1]])
-            assert await heard(listener) == ["__keyspace@own__:b set"]
+            assert await received_events(listener) == ["__keyspace@own__:b set"]
 
     run(scenario())
 
@@ -281,10 +283,10 @@ def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
             assert await cache("GET", "k") == "newer"
             assert await cache.drain() == []
             assert await cache.drain(2.5) == [["invalidate", ["k"]]]
-            assert await heard(listener) == ["expired k"]
+            assert await received_events(listener) == ["expired k"]
             assert await cache("GET", "k") is None
             await nodes.caller("n2")("SET", "k", "again")
-            assert await heard(listener) == []
+            assert await received_events(listener) == []
 
     run(scenario())
 
@@ -296,7 +298,7 @@ def test_next_leader_announces_keys_that_expire_while_their_leader_is_cut_off() 
             await nodes.caller("n1").pipeline([["SET", key, 1, "PX", 100] for key in range(20)])
             await nodes.pass_s(0.6)
             await nodes.cut_off("n2")
-            assert Counter(await heard(listener, 6)) == {f"expired {key}": 1 for key in range(20)}
+            assert Counter(await received_events(listener, 6)) == {f"expired {key}": 1 for key in range(20)}
 
     run(scenario())
 
@@ -309,8 +311,8 @@ def test_hash_deleted_by_field_expiry_has_no_expired_event(bucket: str) -> None:
             for key, field_ms in (("ended", 100), ("lasting", 90_000)):
                 await caller("HSETEX", key, "PX", field_ms, "FIELDS", 1, "a", 1)
                 await caller("PEXPIRE", key, 3000)
-            await heard(listener)
-            assert await heard(listener, 6) == ["del ended", "expired lasting"]
+            await received_events(listener)
+            assert await received_events(listener, 6) == ["del ended", "expired lasting"]
 
     run(scenario())
 
@@ -320,7 +322,7 @@ def test_operand_of_a_condition_is_not_mistaken_for_an_expiry() -> None:
         async with serving(1, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Eg"), nodes.caller("n1")
             await caller.pipeline([["SET", "a", 1, "IFNE", "ex"], ["SET", "b", 1, "IFNE", "ifeq", "EX", 9]])
-            assert await heard(listener) == ["expire b"]
+            assert await received_events(listener) == ["expire b"]
 
     run(scenario())
 
@@ -339,10 +341,10 @@ def test_a_replica_that_reaches_only_a_fallback_announces_no_old_expiry() -> Non
             await nodes.isolate("n4", "n2", "n3")
             await nodes.pass_s(0.5)
             assert await caller.pipeline([["PERSIST", key] for key in keys]) == [1] * len(keys) != []
-            assert await heard(listener, 6) == []
+            assert await received_events(listener, 6) == []
             del hints.add_sets
             await nodes.heal()
-            assert await heard(listener, 6) == []
+            assert await received_events(listener, 6) == []
 
     run(scenario())
 
@@ -356,7 +358,7 @@ def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> Non
             await nodes.pass_s(0.01)
             await asyncio.gather(*(nodes.isolate(name, "n1", "n2") for name in nodes.names[2:]))
             assert await caller.pipeline([["PERSIST", key] for key in range(20)]) == [1] * 20
-            assert await heard(listener, 5) == []
+            assert await received_events(listener, 5) == []
 
     run(scenario())
 
@@ -378,8 +380,10 @@ def test_a_node_that_has_missed_a_later_expiry_does_not_announce_the_old_one(wri
             await nodes.cut_off("n2")
             await caller.pipeline([prolong.format(key).split() for key in range(20)])
             await nodes.heal_behind("n2")
-            await heard(listener)
-            assert Counter(await heard(listener, 23)) == {f"{event} {key}": 1 for key in range(20, 40)}
+            await received_events(listener)
+            assert Counter(await received_events(listener, 23)) == {
+                f"{event} {key}": 1 for key in range(20, 40)
+            }
 
     run(scenario())
 

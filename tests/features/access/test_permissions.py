@@ -1,4 +1,4 @@
-"""Unit tests of the permissions that bucket patterns grant. ``tests/api/test_rights.py`` tests them on a
+"""Unit tests of the permissions that bucket patterns grant. ``tests/api/test_permissions.py`` tests them on a
 node."""
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ def test_a_node_alone_has_the_whole_limit() -> None:
 def quotas_of(cluster: Cluster) -> list[Quotas]:
     """The quotas of each node."""
     cluster.connect("n1")
-    found = [life.quotas for life in cluster.lives.values()]
+    found = [instance.quotas for instance in cluster.running.values()]
     assert None not in found
     return found  # type: ignore[return-value]
 

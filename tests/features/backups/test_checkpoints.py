@@ -14,7 +14,7 @@ from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import DIRECTORY, World
-from tests.backup.stories import run_with_backups
+from tests.backup.scenarios import run_with_backups
 
 
 def test_copied_checkpoint_opens_as_a_log_with_all_acknowledged_writes() -> None:

@@ -11,7 +11,7 @@ from sadik.kernels import digest, versions
 from sadik.node.data.items import encode_items
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import World
-from tests.backup.stories import run_with_backups
+from tests.backup.scenarios import run_with_backups
 
 
 def packet(*keys: tuple[bytes, int]) -> bytes:

@@ -8,7 +8,7 @@ from sadik.cli.backup.restore import RestoreRun
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
-from tests.backup.stories import restoring_at
+from tests.backup.scenarios import restoring_at
 from tests.node.cluster import Cluster, run
 
 
@@ -16,7 +16,7 @@ def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
     async def scenario():
         async with Cluster(3, engine="log") as cluster:
             restoring = restoring_at(cluster, "n1")
-            origin = cluster.node("n1").identity.cluster_id, cluster.lives["n1"].clock.wall_ms()
+            origin = cluster.node("n1").identity.cluster_id, cluster.running["n1"].clock.wall_ms()
             first = await restoring.begin("another", 0)
             assert (first["is_first"], first["warnings"]) == (True, [])
             (warning,) = (await restoring.begin("another", 0))["warnings"]

@@ -30,27 +30,27 @@ class Cache:
     """A cluster whose bucket is a cache."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.one = cluster
+        self.cluster = cluster
         self._numbers = count()
 
     def size(self) -> float:
         """The bucket's size as a fraction of the limit, assuming that all nodes run."""
-        nodes = [life.node for life in self.one.lives.values()]
+        nodes = [instance.node for instance in self.cluster.running.values()]
         spaces = [(node, node.buckets.get(BUCKET).space | bit) for node in nodes for bit in (0, ELEMENTS)]
         return sum(node.engine.count_bytes(space) for node, space in spaces) / min(len(nodes), 3) / LIMIT
 
     def tombstones(self) -> int:
         return sum(
             versions.is_dead(encoded)
-            for name in self.one.lives
-            for encoded in self.one.local_replica(name).values()
+            for name in self.cluster.running
+            for encoded in self.cluster.local_replica(name).values()
         )
 
     def was_emptied(self) -> bool:
-        return any(life.node.buckets.get(BUCKET).flushed_at for life in self.one.lives.values())
+        return any(instance.node.buckets.get(BUCKET).flushed_at for instance in self.cluster.running.values())
 
     async def send(self, name: str, *texts: str) -> list[bytes]:
-        client = self.one.connect(name)
+        client = self.cluster.connect(name)
         client.send(b"".join(command(*text.encode().split()) for text in texts))
         return await client.wait(len(texts))
 
@@ -68,7 +68,7 @@ class Cache:
         return peak
 
     async def read_everywhere(self, text: str) -> set[bytes]:
-        return {(await self.send(name, text))[0] for name in self.one.lives}
+        return {(await self.send(name, text))[0] for name in self.cluster.running}
 
 
 @asynccontextmanager
@@ -80,11 +80,13 @@ async def cache_on(
     ) as cluster:
         cluster.connect("n1")
         await cluster.wait_until(
-            lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values())
+            lambda: all(instance.node.rebalancing.is_over() for instance in cluster.running.values())
         )
         properties = BucketProperties(evict=True, bytes_max=LIMIT, together=together, eviction=policy)
         await cluster.node("n1").bucket_changes.set_properties(BUCKET, properties)
-        await cluster.wait_until(lambda: all(life.node.buckets.caches for life in cluster.lives.values()))
+        await cluster.wait_until(
+            lambda: all(instance.node.buckets.caches for instance in cluster.running.values())
+        )
         yield Cache(cluster)
 
 

@@ -13,7 +13,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.caches.escalation import Escalation
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
-from tests.backup.stories import disk_of, merged_of, restoring_at
+from tests.backup.scenarios import disk_of, merged_of, restoring_at
 from tests.features.caches.harness import LIMIT, NULL, OK, Cache, cache_on, pairs
 from tests.node.cluster import BUCKET, SET, Cluster, run
 
@@ -28,9 +28,9 @@ def test_a_cache_stays_near_its_limit_and_keeps_no_tombstones(
     async def scenario() -> None:
         async with cache_on(nodes, **options) as cache:
             assert await cache.fill(10 if nodes == 1 else 2.5, size=size) < 1.2
-            await cache.one.pass_s(3)
+            await cache.cluster.pass_s(3)
             assert 0.8 < cache.size() <= 1
-            assert (cache.tombstones(), cache.one.differences(), cache.was_emptied()) == (0, [], False)
+            assert (cache.tombstones(), cache.cluster.differences(), cache.was_emptied()) == (0, [], False)
 
     run(scenario())
 
@@ -59,11 +59,11 @@ def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes,
 
     async def scenario():
         async with cache_on(nodes) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cache.send("n1", *(f"SET {key} v" for key in keys), "HSET h f v", "SET replaced old")
             await cluster.pass_s(0.1)
             backup = [disk_of(cluster, name) for name in cluster.names]
-            origin = cluster.node("n1").identity.cluster_id, cluster.lives["n1"].clock.wall_ms()
+            origin = cluster.node("n1").identity.cluster_id, cluster.running["n1"].clock.wall_ms()
             await cache.send("n1", *(f"DEL {key}" for key in keys), "DEL h", "SET replaced new")
             await cache.fill(3)
             await cluster.pass_s(3)
@@ -86,12 +86,12 @@ def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.send("n1", "CONFIG SET maxmemory 10mb")
-            await cache.one.pass_s(0.5)
+            await cache.cluster.pass_s(0.5)
             await cache.send(
                 "n1", *(f"HSET h {pairs(range(first, first + 500))}" for first in range(0, 5000, 500))
             )
             assert await cache.send("n1", "HLEN h", "CONFIG SET maxmemory 100k") == [b":5000\r\n", OK]
-            await cache.one.pass_s(3)
+            await cache.cluster.pass_s(3)
             assert cache.size() == 0
 
     run(scenario())
@@ -100,7 +100,7 @@ def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
 def test_writes_wait_for_a_slow_replica() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            cache.one.node("n3").sync.secure = lambda ticket: cache.one.pass_s(0.3)  # type: ignore[method-assign]
+            cache.cluster.node("n3").sync.secure = lambda ticket: cache.cluster.pass_s(0.3)  # type: ignore[method-assign]
             assert await cache.fill(2, size=10) < 1.2
             assert not cache.was_emptied()
 
@@ -110,7 +110,7 @@ def test_writes_wait_for_a_slow_replica() -> None:
 def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.set("n1", b"k", b"old", w=3)
             await cluster.pass_s(0.1)
             await cluster.isolate("n3")
@@ -133,7 +133,7 @@ def test_a_returning_node_resurrects_no_older_value(times: int, read: str) -> No
 
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.set("n1", b"k", b"old", w=3)
             await cluster.isolate("n3")
             await cluster.set("n1", b"k", b"new")
@@ -155,7 +155,7 @@ def test_a_returning_node_resurrects_no_older_value(times: int, read: str) -> No
 def test_a_late_hint_resurrects_no_older_value() -> None:
     async def scenario() -> None:
         async with cache_on(4) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             first, _, third, fallback = cluster.preference(b"k")
             await cluster.node(fallback).handoff.stop()
             await cluster.isolate(third)
@@ -177,7 +177,7 @@ def test_a_late_hint_resurrects_no_older_value() -> None:
 def test_a_disk_that_has_lost_writes_resurrects_no_older_value(disk: str) -> None:
     async def scenario() -> None:
         async with cache_on(3, storage={"sync_interval_ms": 60_000}) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.set("n1", b"k", b"old", w=3)
             await cluster.stop("n3")
             old = copy.deepcopy(cluster.disks["n3"])
@@ -200,14 +200,16 @@ def test_a_node_joins_a_full_cache() -> None:
         async with cache_on(4, spares=1) as cache:
             await cache.send("n1", "SET hot v")
             await cache.fill(2, "GET hot")
-            administration = cache.one.node("n1").administration
+            administration = cache.cluster.node("n1").administration
             staged = await administration.stage({"action": "join", "node": "n4"})
             await administration.commit(staged["version"], force=False)
             await cache.fill(1, "GET hot")
-            await cache.one.wait_until(
-                lambda: all(life.node.rebalancing.is_over() for life in cache.one.lives.values())
+            await cache.cluster.wait_until(
+                lambda: all(
+                    instance.node.rebalancing.is_over() for instance in cache.cluster.running.values()
+                )
             )
-            await cache.one.pass_s(2)
+            await cache.cluster.pass_s(2)
             assert await cache.fill(2, "GET hot") < 1.2
             assert cache.size() > 0.8
             assert await cache.read_everywhere("GET hot") == {b"$1\r\nv\r\n"}
@@ -219,7 +221,7 @@ def test_config_and_info_apply_to_the_selected_bucket() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.fill(2)
-            await cache.one.pass_s(2)
+            await cache.cluster.pass_s(2)
             settings, keys, info = await cache.send("n2", "CONFIG GET maxmemory *y-policy", "DBSIZE", "INFO")
             assert decode(settings)[1::2] == [b"200000", b"allkeys-lru"]
             assert 0.8 < int(info.partition(b"used_memory:")[2].split()[0]) / LIMIT <= 1
@@ -233,10 +235,10 @@ def test_config_and_info_apply_to_the_selected_bucket() -> None:
                 info.split()
             )
             assert await cache.send("n2", "CONFIG SET maxmemory 1kb maxmemory-policy noeviction") == [OK]
-            await cache.one.pass_s(3)
+            await cache.cluster.pass_s(3)
             assert (await cache.send("n3", "SET k v"))[0].startswith(b"-QUOTA")
             assert await cache.send("n3", "DBSIZE", "CONFIG SET maxmemory 0") == [keys, OK]
-            assert cache.one.node("n3").buckets.get(BUCKET).properties == BucketProperties()
+            assert cache.cluster.node("n3").buckets.get(BUCKET).properties == BucketProperties()
 
     run(scenario())
 
@@ -244,7 +246,7 @@ def test_config_and_info_apply_to_the_selected_bucket() -> None:
 def test_evict_is_refused_for_strongly_consistent_buckets() -> None:
     async def scenario() -> None:
         async with cache_on(3) as cache:
-            node = cache.one.node("n1")
+            node = cache.cluster.node("n1")
             with pytest.raises(InvalidRequest, match="evict cannot be combined with consistent"):
                 await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True, consistent=True))
 
@@ -266,7 +268,7 @@ def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
 def test_hot_keys_survive_a_long_outage(nodes):
     async def scenario():
         async with cache_on(nodes) as cache:
-            cluster, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            cluster, keys = cache.cluster, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}", "SET cold old")
             await cluster.stop("n3")
             await cluster.pass_s(1)
@@ -287,7 +289,7 @@ def test_a_write_burst_waits_for_the_purge_when_a_node_stops_or_returns(nodes, s
 
     async def scenario():
         async with cache_on(nodes) as cache:
-            cluster, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            cluster, keys = cache.cluster, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}")
             await cache.fill(1.5, f"MGET {keys}", size=size)
             cluster.delay = lambda: delay_s
@@ -304,7 +306,7 @@ def test_a_write_burst_waits_for_the_purge_when_a_node_stops_or_returns(nodes, s
 def test_writes_wait_only_briefly_if_the_nodes_never_agree_to_an_exclusion():
     async def scenario():
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cache.fill(1, size=200)
             for name in ("n1", "n2"):
                 cluster.node(name).evictor.exclusions.check = Mock(side_effect=Unavailable("is comparing"))
@@ -324,7 +326,7 @@ def test_a_volatile_policy_keeps_keys_without_a_ttl(policy):
     async def scenario():
         async with cache_on(3) as cache:
             await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}")
-            await cache.one.pass_s(1)
+            await cache.cluster.pass_s(1)
             await cache.send("n1", "RPUSH queue a b", "SET k v", "SET late v EX 9999")
             for _ in range(80):
                 assert set(await cache.send("n1", *(f"{write} EX 999" for write in cache.writes()))) == {OK}

@@ -22,8 +22,8 @@ async def load(cache, percent, name="n1"):
 
 async def stop_evictor(cache):
     """Stop the evictor of n1, and return it with its state for the cache."""
-    await cache.one.pass_s(0.01)
-    evictor = cache.one.node("n1").evictor
+    await cache.cluster.pass_s(0.01)
+    evictor = cache.cluster.node("n1").evictor
     await evictor.stop()
     return evictor, evictor._caches[BUCKET]
 
@@ -34,16 +34,16 @@ async def stop_evictor(cache):
 def test_an_excess_is_evicted_at_once_and_a_burst_leaves_headroom(policy, nodes, percent, least, most):
     async def scenario():
         async with cache_on(nodes, policy=policy) as cache:
-            await cache.one.pass_s(0.01)
+            await cache.cluster.pass_s(0.01)
             await load(cache, percent)
-            await cache.one.pass_s(0.05)
-            node = cache.one.node("n1")
+            await cache.cluster.pass_s(0.05)
+            node = cache.cluster.node("n1")
             # A single node evicts synchronously under allkeys, so its writes never wait.
             assert least < cache.size() < (1.005 if (nodes, policy) == (1, "allkeys-lru") else most)
             assert not (node.buckets.paused)
             assert not (node.evictor._tasks)
             assert not (node.evictor._caches[BUCKET].nominated)
-            await cache.one.pass_s(1)
+            await cache.cluster.pass_s(1)
             assert cache.tombstones() == 0
 
     run(scenario())
@@ -52,7 +52,7 @@ def test_an_excess_is_evicted_at_once_and_a_burst_leaves_headroom(policy, nodes,
 def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
     async def scenario():
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.isolate("n3")
             await cluster.set("n3", b"large", bytes(2 * LIMIT), w=1)
             for percent, evicts in ((102, False), (5, True)):
@@ -71,8 +71,8 @@ def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
 def test_the_shares_of_all_nodes_add_up_to_the_limit_of_each_replica(together):
     async def scenario():
         async with cache_on(4, together=together) as cache:
-            await cache.one.pass_s(0.01)
-            states = [life.node.evictor._caches[BUCKET] for life in cache.one.lives.values()]
+            await cache.cluster.pass_s(0.01)
+            states = [instance.node.evictor._caches[BUCKET] for instance in cache.cluster.running.values()]
             assert sum(state.share for state in states) == 3 * LIMIT
             assert sorted(state.evicting_replicas for state in states) == [0 if together else 3, 3, 3, 3]
 
@@ -120,12 +120,12 @@ def test_a_cache_without_a_limit_evicts_when_memory_is_short(monkeypatch):
         async with cache_on(1) as cache:
             await cache.send("n1", "CONFIG SET maxmemory 0")
             await load(cache, 20)
-            await cache.one.pass_s(0.01)
+            await cache.cluster.pass_s(0.01)
             assert cache.size() > 0.19
             monkeypatch.setattr("sadik.features.caches.evictor._HOLD_AT", 0)
             for _ in range(4):
                 await load(cache, 5)
-                await cache.one.pass_s(0.01)
+                await cache.cluster.pass_s(0.01)
             assert cache.size() < 0.3
 
     run(scenario())
@@ -136,21 +136,21 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
     async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stop_evictor(cache)
-            await cache.one.pass_s(3)
+            await cache.cluster.pass_s(3)
             for stored, is_write_throttled in ((state.ceiling, False), (state.ceiling + 1, True)):
                 evictor._protocol.bytes_of = lambda bucket, stored=stored: stored
                 evictor._on_use(state.bucket, bytes(16), True, True)
                 assert state.bucket.is_write_throttled == is_write_throttled
-            await cache.one.pass_s(1.9)
+            await cache.cluster.pass_s(1.9)
             evictor._apply_backpressure(state)
             assert (state.bucket.is_write_throttled, state.written) == (True, 2)
             if end == "timeout":
-                await cache.one.pass_s(0.2)
+                await cache.cluster.pass_s(0.2)
                 evictor._apply_backpressure(state)
             elif end == "error":
                 evictor._on_error(Unavailable("a test"))
             else:
-                cache.one.node("n1").buckets.set_properties(BUCKET, BucketProperties())
+                cache.cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties())
                 await evictor._step()
             assert not state.bucket.is_write_throttled
 
@@ -160,9 +160,9 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
 def test_purging_resumes_after_a_failed_purge_round():
     async def scenario():
         async with cache_on(3) as cache:
-            protocol = cache.one.node("n1").evictor._protocol
+            protocol = cache.cluster.node("n1").evictor._protocol
             protocol.has_failed = True
-            await cache.one.pass_s(1.1)
+            await cache.cluster.pass_s(1.1)
             assert not protocol.has_failed
 
     run(scenario())
@@ -171,11 +171,12 @@ def test_purging_resumes_after_a_failed_purge_round():
 def test_all_replicas_learn_of_a_read():
     async def scenario():
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.get("n1", b"k", r=1)
             await cluster.pass_s(1.1)
             assert all(
-                life.node.evictor._recency.ticks(cluster.digest(b"k"))[0] for life in cluster.lives.values()
+                instance.node.evictor._recency.ticks(cluster.digest(b"k"))[0]
+                for instance in cluster.running.values()
             )
 
     run(scenario())
@@ -219,14 +220,14 @@ def test_headroom_is_kept_only_before_its_deadline():
 def test_a_write_does_not_visit_idle_caches():
     async def scenario():
         async with cache_on(1) as cache:
-            node, visited = cache.one.node("n1"), []
+            node, visited = cache.cluster.node("n1"), []
             await node.bucket_changes.set_properties(b"idle", BucketProperties(evict=True, bytes_max=MIB))
-            await cache.one.pass_s(0.01)
+            await cache.cluster.pass_s(0.01)
             compute = node.evictor._compute_share
             node.evictor._compute_share = lambda state: (visited.append(state.bucket.name), compute(state))
             for _ in range(20):
                 await load(cache, 1)
-                await cache.one.pass_s(0.005)
+                await cache.cluster.pass_s(0.005)
             assert visited.count(BUCKET) >= 20
             assert visited.count(b"idle") <= 1
 

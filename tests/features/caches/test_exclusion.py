@@ -20,7 +20,7 @@ from tests.node.cluster import BUCKET, Cluster, run
 def test_only_a_complete_node_that_lacks_just_the_excluded_peer_consents():
     async def scenario():
         async with cache_on(3) as cache:
-            cluster, node = cache.one, cache.one.node("n1")
+            cluster, node = cache.cluster, cache.cluster.node("n1")
             exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
             with pytest.raises(Unavailable, match="cannot exclude"):
                 await cluster.node("n2").evictor._protocol._endpoint.call("n1", EvictRequest(exclusion))
@@ -48,7 +48,7 @@ def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
 
     async def scenario():
         async with cache_on(3) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             roll_back = cluster.snapshot("n2")
             await cluster.set("n3", b"k", b"v", w=3)
             roll_back()
@@ -65,9 +65,9 @@ def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
 def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
     async def scenario():
         async with cache_on(3) as cache:
-            node = cache.one.node("n1")
+            node = cache.cluster.node("n1")
             assert not node.evictor._protocol.can_exclude(node.buckets.get(BUCKET))
-            await cache.one.isolate("n3")
+            await cache.cluster.isolate("n3")
             for properties in ({}, {"n": 2}, {"w": 1}, {"eviction": "volatile-lru"}):
                 node.buckets.set_properties(b"b", BucketProperties(evict=True, **properties))
                 assert node.evictor._protocol.can_exclude(node.buckets.get(b"b")) == (not properties)
@@ -83,9 +83,9 @@ def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_purge_roun
                 Exclusion("n3", 5, (b"a",)),
                 Exclusion("n3", 4, (b"b",)),
             ):
-                cache.one.node("n1").evictor.exclusions.record(exclusion)
-            await cache.one.stop("n1")
-            node = await cache.one.restart("n1")
+                cache.cluster.node("n1").evictor.exclusions.record(exclusion)
+            await cache.cluster.stop("n1")
+            node = await cache.cluster.restart("n1")
             exclusions, dropped = node.evictor.exclusions, []
             exclusions.end(5)
             assert exclusions.latest == Exclusion("n3", 5, (b"a", b"b"))
@@ -111,7 +111,7 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
 
     async def scenario():
         async with cache_on(3) as cache:
-            cluster, node = cache.one, cache.one.node("n1")
+            cluster, node = cache.cluster, cache.cluster.node("n1")
             await cluster.set("n1", b"k", b"deleted", w=3)
             tickets = {log: log.system_put(b"test", b"1") for log in (node.engine, node.hint_engine)}
             metadata = node.buckets.export([])
@@ -145,13 +145,15 @@ def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home
             node.anti_entropy._run_round = AsyncMock()
             node.evictor.exclusions.drop_copies([BUCKET])
             await cluster.pass_s(0.2)
-            assert [life.node.batches.routes.refilling for life in cluster.lives.values()] == [{"n2"}] * 3
+            assert [instance.node.batches.routes.refilling for instance in cluster.running.values()] == [
+                {"n2"}
+            ] * 3
             for name in cluster.names if home else ["n2"]:
                 assert (await cluster.get(name, b"k", bucket=b"local")).value == b"v"
             node.evictor.exclusions.drop_copies([b"local"])
             await cluster.pass_s(0.2)
-            assert [life.node.batches.routes.site_routes.inputs.unfit for life in cluster.lives.values()] == [
-                {"n2"}
-            ] * 3
+            assert [
+                instance.node.batches.routes.site_routes.inputs.unfit for instance in cluster.running.values()
+            ] == [{"n2"}] * 3
 
     run(scenario())

@@ -9,7 +9,7 @@ import pytest
 from sadik.features.caches.messages import EvictionHistory
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.identity import FROM_BACKUP
-from tests.backup.stories import disk_of
+from tests.backup.scenarios import disk_of
 from tests.features.caches.harness import NULL, Cache, cache_on, pairs
 from tests.node.cluster import BUCKET, DIRECTORY, run
 
@@ -19,14 +19,14 @@ COUNT = "EXISTS " + " ".join(f"f{number}" for number in range(40))
 async def evict(cache: Cache) -> None:
     """Cause an eviction, and wait until all nodes have purged it."""
     await cache.send("n1", f"SET large {'v' * 210_000} EX 99")
-    await cache.one.pass_s(1.1)
+    await cache.cluster.pass_s(1.1)
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_an_old_disk_removes_no_key_from_a_former_cache(nodes):
     async def scenario():
         async with cache_on(nodes) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.node("n1").bucket_changes.set_properties(b"other", BucketProperties(evict=True))
             (key,) = cluster.keys_of(cluster.preference(b"k")[:3])
             name = cluster.preference(key)[0]
@@ -52,7 +52,7 @@ def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
 
     async def scenario():
         async with cache_on(3, policy="volatile-lru") as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.set("n1", b"k", b"old", w=3)
             await cluster.pass_s(0.3)
             old = disk_of(cluster, "n1")
@@ -76,7 +76,7 @@ def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
 def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_backup):
     async def scenario():
         async with cache_on(5, policy="volatile-lru") as cache:
-            cluster, disks = cache.one, {}
+            cluster, disks = cache.cluster, {}
             await cache.send("n1", f"MSET {pairs(range(40))}")
             for name in cluster.names:
                 await evict(cache)
@@ -112,7 +112,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
 def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, timestamp, reports, drops):
     async def scenario():
         async with cache_on(nodes) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cache.send("n1", f"MSET {pairs(range(40))}", "SELECT 1", f"MSET {pairs(range(40))}")
             await cluster.stop("n1")
             node, dropped = await cluster.restart("n1"), []
@@ -130,7 +130,7 @@ def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(node
 def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
     async def scenario():
         async with cache_on(4) as cache:
-            cluster, reported = cache.one, []
+            cluster, reported = cache.cluster, []
             await evict(cache)
             await cluster.stop("n4")
             await cluster.restart("n4")
@@ -149,7 +149,7 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
 def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_restart():
     async def scenario():
         async with cache_on(4, spares=1, policy="volatile-lru") as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             await cache.send("n1", f"MSET {pairs(range(40))}")
             await cluster.stop("n4")
             await evict(cache)
@@ -169,7 +169,7 @@ def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_rest
 def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
     async def scenario():
         async with cache_on(4) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             first, _, third, fallback = cluster.preference(b"k")
             await cluster.node(fallback).handoff.stop()
             await cluster.isolate(third)
@@ -193,15 +193,15 @@ def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
 def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flushed):
     async def scenario():
         async with cache_on(3, policy=policy) as cache:
-            coordinator = cache.one.node("n1")
+            coordinator = cache.cluster.node("n1")
             properties = msgspec.structs.replace(
                 coordinator.buckets.properties(BUCKET), w=1, bytes_max=20_000
             )
             await coordinator.bucket_changes.set_properties(BUCKET, properties)
-            await cache.one.isolate("n3")
+            await cache.cluster.isolate("n3")
             for _ in range(8):
                 await cache.send("n1", *(f"{write} EX 99" for write in cache.writes(1)))
-                await cache.one.pass_s(0.05)
+                await cache.cluster.pass_s(0.05)
             assert cache.was_emptied() == is_flushed
 
     run(scenario())
@@ -210,7 +210,7 @@ def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flu
 def test_a_linked_node_learns_of_earlier_evictions_when_it_enters_the_layout():
     async def scenario():
         async with cache_on(4, spares=1) as cache:
-            cluster, sent = cache.one, []
+            cluster, sent = cache.cluster, []
             await evict(cache)
             node = cluster.node("n1")
             node.evictor._protocol.send_notice = lambda peer, notice: sent.append((peer, notice))

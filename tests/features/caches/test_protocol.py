@@ -33,14 +33,14 @@ async def manual_eviction():
     protocol."""
     async with cache_on(3) as cache:
         await cache.send("n1", "HSET k f v")
-        await cache.one.pass_s(0.01)
-        for life in cache.one.lives.values():
-            await life.node.evictor.stop()
-        yield cache, cache.one.node("n1").evictor._protocol
+        await cache.cluster.pass_s(0.01)
+        for instance in cache.cluster.running.values():
+            await instance.node.evictor.stop()
+        yield cache, cache.cluster.node("n1").evictor._protocol
 
 
 async def delete_keys(cache, *, purges=True):
-    cluster, node = cache.one, cache.one.node("n1")
+    cluster, node = cache.cluster, cache.cluster.node("n1")
     dead = tombstone_of(cluster.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
     await node.evictor._protocol.delete_keys(
         node.buckets.get(BUCKET), [(cluster.digest(b"k"), NAME, dead)], forms_lot=purges
@@ -48,7 +48,9 @@ async def delete_keys(cache, *, purges=True):
 
 
 def pending(cache):
-    return sum(len(life.node.evictor._tombstones.awaiting_purge) for life in cache.one.lives.values())
+    return sum(
+        len(instance.node.evictor._tombstones.awaiting_purge) for instance in cache.cluster.running.values()
+    )
 
 
 @pytest.mark.parametrize("purges", [True, False])
@@ -69,7 +71,7 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
             monkeypatch.setattr("sadik.features.caches.protocol._AWAITING_PURGE_MAX", 1)
             assert protocol.has_backlog == purges
             await protocol.run_purge_round()
-            await cache.one.pass_s(0.01)
+            await cache.cluster.pass_s(0.01)
             assert (cache.size() == 0, pending(cache), protocol.has_failed) == (purges, 0, False)
 
     run(scenario())
@@ -79,7 +81,7 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
 def test_tombstones_stay_after_a_fault(fault):
     async def scenario():
         async with manual_eviction() as (cache, protocol):
-            cluster, other = cache.one, cache.one.node("n2")
+            cluster, other = cache.cluster, cache.cluster.node("n2")
             old = cluster.holds("n1", b"k")
             if fault == "refusal":
                 other.evictor._tombstones.store = lambda bucket, items: []
@@ -113,7 +115,7 @@ def test_tombstones_stay_after_a_fault(fault):
 def test_a_node_is_excluded_only_if_no_other_node_reaches_it(is_away):
     async def scenario():
         async with manual_eviction() as (cache, protocol):
-            cluster = cache.one
+            cluster = cache.cluster
             await cluster.isolate("n3", *(() if is_away else ("n1",)))
             # The first attempt only starts anti-entropy.
             await protocol.run_purge_round()
@@ -139,7 +141,7 @@ def test_a_node_is_excluded_only_if_no_other_node_reaches_it(is_away):
 def test_prepare_purge_is_refused_under_another_layout_or_if_it_excludes_a_live_node():
     async def scenario():
         async with manual_eviction() as (cache, protocol):
-            mark = cache.one.node("n1").members.view.layout.mark
+            mark = cache.cluster.node("n1").members.view.layout.mark
             for request in (PreparePurge(mark + 1, 5), PreparePurge(mark, 5, Exclusion("n3", 5, ()))):
                 with pytest.raises(Unavailable):
                     await protocol._endpoint.call("n2", EvictRequest(request))
@@ -150,11 +152,11 @@ def test_prepare_purge_is_refused_under_another_layout_or_if_it_excludes_a_live_
 def test_the_purge_timestamp_only_rises_and_survives_a_power_cut():
     async def scenario():
         async with manual_eviction() as (cache, protocol):
-            mark = cache.one.node("n1").members.view.layout.mark
+            mark = cache.cluster.node("n1").members.view.layout.mark
             for timestamp in (5, 4):
                 await protocol._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
-            cache.one.crash("n2").power_cut(random.Random(1), "none")
-            assert (await cache.one.restart("n2")).store.backdating.evicted == 5
+            cache.cluster.crash("n2").power_cut(random.Random(1), "none")
+            assert (await cache.cluster.restart("n2")).store.backdating.evicted == 5
 
     run(scenario())
 
@@ -162,13 +164,13 @@ def test_the_purge_timestamp_only_rises_and_survives_a_power_cut():
 def test_backdating_is_limited_only_after_all_clocks_have_passed_the_purge_timestamp():
     async def scenario():
         async with manual_eviction() as (cache, protocol):
-            store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
+            store, mark = cache.cluster.node("n2").store, cache.cluster.node("n1").members.view.layout.mark
             timestamp = store.hybrid.wall() + timestamp_at(300)
             await protocol._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
             assert store.backdating.evicted == 0
             assert store.timestamp_above(0) > timestamp
             protocol.send_notice("n2", Purge([], timestamp))
-            await cache.one.pass_s(0.01)
+            await cache.cluster.pass_s(0.01)
             assert store.backdating.evicted == timestamp
             await protocol._endpoint.call(
                 "n2", EvictRequest(PreparePurge(mark, timestamp + timestamp_at(60_000)))

@@ -24,14 +24,14 @@ def volatile(nodes=3, **options):
 
 def replicas_of(cache: Cache) -> list[str]:
     """The replicas of the key ``k``, with its coordinator first."""
-    view = cache.one.node("n1").members.view
-    partition = view.partition_of(cache.one.digest(b"k"))
+    view = cache.cluster.node("n1").members.view
+    partition = view.partition_of(cache.cluster.digest(b"k"))
     return list(view.owners(partition, 3, BUCKET))
 
 
 async def nominate(cache: Cache, at: str) -> bool:
     """Ask a node to evict the key ``k``; True if it has."""
-    node = cache.one.node(at)
+    node = cache.cluster.node(at)
     try:
         await node.evictor._protocol.nominate(at, node.buckets.get(BUCKET), (b"k",))
     except Unavailable:
@@ -41,19 +41,19 @@ async def nominate(cache: Cache, at: str) -> bool:
 
 async def write(cache: Cache, *commands: str) -> None:
     await cache.send("n1", *commands)
-    await cache.one.pass_s(0.01)
+    await cache.cluster.pass_s(0.01)
 
 
 async def set_properties(cache: Cache, **properties) -> None:
-    node = cache.one.node("n1")
+    node = cache.cluster.node("n1")
     changed = msgspec.structs.replace(node.buckets.properties(BUCKET), **properties)
     await node.bucket_changes.set_properties(BUCKET, changed)
-    await cache.one.pass_s(0.1)
+    await cache.cluster.pass_s(0.1)
 
 
 async def miss(cache: Cache, names: list[str], *commands: str) -> None:
     """Run commands, and roll back the replicas ``names`` so that they have missed them."""
-    roll_backs = [cache.one.snapshot(name) for name in names]
+    roll_backs = [cache.cluster.snapshot(name) for name in names]
     await write(cache, *commands)
     for roll_back in roll_backs:
         roll_back()
@@ -71,11 +71,11 @@ def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
             await write(cache, "EXPIRE k 100")
             assert not await nominate(cache, second)
             assert await nominate(cache, first)
-            tombstone = cache.one.holds(first, b"k")
+            tombstone = cache.cluster.holds(first, b"k")
             await nominate(cache, first)
-            assert cache.one.holds(first, b"k") == tombstone
+            assert cache.cluster.holds(first, b"k") == tombstone
             assert await cache.read_everywhere("EXISTS k") == {REPLY_0}
-            await cache.one.pass_s(1.1)
+            await cache.cluster.pass_s(1.1)
             assert cache.size() == 0
 
     run(scenario())
@@ -88,10 +88,10 @@ def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
         async with volatile() as cache:
             first = replicas_of(cache)[0]
             await write(cache, "SET k v", "DEL k")
-            tombstone = cache.one.holds(first, b"k")
-            cache.one.node(first).evictor._protocol.has_failed = True
+            tombstone = cache.cluster.holds(first, b"k")
+            cache.cluster.node(first).evictor._protocol.has_failed = True
             assert not await nominate(cache, first)
-            assert cache.one.holds(first, b"k") == tombstone
+            assert cache.cluster.holds(first, b"k") == tombstone
 
     run(scenario())
 
@@ -105,12 +105,12 @@ def test_a_refused_key_is_not_nominated_again_at_once():
                 nominated.extend(keys)
                 raise Unavailable("too few primaries")
 
-            cache.one.node("n1").evictor._protocol.nominate = refuse
+            cache.cluster.node("n1").evictor._protocol.nominate = refuse
             await write(cache, "CONFIG SET maxmemory 1000000")
             await write(cache, *(f"SET user{number} v" for number in range(1500)))
             await write(cache, *(f"SET {key} v EX 999" for key in "abcdefgh"))
             await write(cache, "CONFIG SET maxmemory 1")
-            await cache.one.pass_s(1.05)
+            await cache.cluster.pass_s(1.05)
             assert 0 < max(map(nominated.count, nominated)) <= 12
 
     run(scenario())
@@ -124,7 +124,7 @@ def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
             await write(cache, creation, "EXPIRE k 100")
             await miss(cache, [replicas_of(cache)[stale]], "PERSIST k")
             await write(cache, "CONFIG SET maxmemory 1")
-            await cache.one.pass_s(1.1)
+            await cache.cluster.pass_s(1.1)
             assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
 
     run(scenario())
@@ -134,7 +134,7 @@ def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
 def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
     async def scenario():
         async with volatile() as cache:
-            cluster, (first, second, third) = cache.one, replicas_of(cache)
+            cluster, (first, second, third) = cache.cluster, replicas_of(cache)
             await set_properties(cache, w=w)
             await write(cache, "HSET k f v", "EXPIRE k 100")
             await miss(cache, [first, second], "PERSIST k")
@@ -156,7 +156,7 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, up
             first, second, _ = replicas_of(cache)
             await set_properties(cache, updates=updates)
             await write(cache, creation, "EXPIRE k 100")
-            cache.one.delay = lambda: 0.001
+            cache.cluster.delay = lambda: 0.001
 
             async def later(delay_ms, work):
                 await pass_ms(max(delay_ms, 0))
@@ -174,7 +174,7 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, up
 def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
     async def scenario():
         async with volatile() as cache:
-            cluster, first = cache.one, replicas_of(cache)[0]
+            cluster, first = cache.cluster, replicas_of(cache)[0]
             await write(cache, "HSET k f v", "EXPIRE k 100")
             cluster.delay = lambda: 0.005
             eviction = asyncio.ensure_future(nominate(cache, first))
@@ -198,7 +198,7 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
 def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, commands):
     async def scenario():
         async with cache_on(3, policy=policy) as cache:
-            cluster = cache.one
+            cluster = cache.cluster
             for command in commands:
                 await write(cache, command)
             first, _, late = replicas_of(cache)
@@ -224,9 +224,9 @@ def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy)
             await write(cache, "SET k 10 EX 100")
             await miss(cache, [stale], "INCR k")
             for name in others:
-                await cache.one.node(name).evictor.stop()
+                await cache.cluster.node(name).evictor.stop()
             await write(cache, "CONFIG SET maxmemory 1")
-            await cache.one.pass_s(0.3)
+            await cache.cluster.pass_s(0.3)
             assert await cache.read_everywhere("GET k") == {NULL}
 
     run(scenario())
@@ -241,10 +241,10 @@ def test_a_permanent_value_next_to_an_expiring_one_is_not_evicted(commands):
     async def scenario():
         async with volatile(1) as cache:
             for command in commands:
-                client = cache.one.connect("n1")
+                client = cache.cluster.connect("n1")
                 client.send(command.encode() + b"\r\n")
                 assert not (await client.wait(1))[0].startswith(b"-")
-                await cache.one.pass_s(0.01)
+                await cache.cluster.pass_s(0.01)
             assert not await nominate(cache, "n1")
 
     run(scenario())
@@ -264,7 +264,7 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
     async def scenario():
         async with volatile(nodes) as cache:
             await write(cache, "CONFIG SET maxmemory 1000000")
-            await cache.one.pass_s(0.5)
+            await cache.cluster.pass_s(0.5)
             await write(cache, *(f"SET user{number} v" for number in range(4000)))
             await write(cache, *(f"SET {key} v EX 999" for key in "abcdefgh"))
             for number in range(90):
@@ -272,7 +272,7 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
                     "n1", f"SET page{number} {'v' * 12000} EX 999", "EXISTS a b c d e f g h"
                 )
                 assert replies == [OK, b":8\r\n"]
-                await cache.one.pass_s(0.01)
+                await cache.cluster.pass_s(0.01)
             assert 4.4 < cache.size() < 5.1
 
     run(scenario())
@@ -283,7 +283,7 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
 def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(creation, delay_s):
     async def scenario():
         async with volatile(peers={**HEARTBEATS, "peer_timeout_ms": 2500}) as cache:
-            cluster, (first, second, _) = cache.one, replicas_of(cache)
+            cluster, (first, second, _) = cache.cluster, replicas_of(cache)
             await write(cache, creation, "EXPIRE k 100")
             tombstones = cluster.node(first).evictor._tombstones
             store = tombstones.store
@@ -315,7 +315,7 @@ def test_an_eviction_that_all_other_replicas_refuse_is_revoked():
             first, *others = replicas_of(cache)
             await write(cache, "HSET k f v", "EXPIRE k 100")
             for name in others:
-                cache.one.node(name).evictor._tombstones.store = lambda bucket, items: []
+                cache.cluster.node(name).evictor._tombstones.store = lambda bucket, items: []
             await nominate(cache, first)
             assert await cache.read_everywhere("HLEN k") == {REPLY_1}
 

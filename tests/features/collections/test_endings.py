@@ -51,11 +51,11 @@ def stored_elements(nodes: Nodes, name: str) -> int:
 
 
 async def can_stop(nodes: Nodes, name: str) -> bool:
-    for other, life in nodes.lives.items():
-        if not hasattr(life, "overview"):
-            life.overview = overview_of(nodes, other).document
+    for other, instance in nodes.running.items():
+        if not hasattr(instance, "overview"):
+            instance.overview = overview_of(nodes, other).document
     try:
-        await nodes.node(name).administration.can_stop(name, await nodes.lives[name].overview())
+        await nodes.node(name).administration.can_stop(name, await nodes.running[name].overview())
     except Unavailable:
         return False
     return True
@@ -161,7 +161,7 @@ def test_expired_elements_are_removed_once_a_majority_has_confirmed_the_expiry()
             await nodes.isolate("n3")
             await nodes.pass_s(70)
             assert [stored_elements(nodes, name) > 0 for name in nodes.names] == [False, False, True]
-            assert not nodes.node("n3").collector.has_cleared(nodes.lives["n3"].clock.wall_ms())
+            assert not nodes.node("n3").collector.has_cleared(nodes.running["n3"].clock.wall_ms())
             await nodes.heal()
             await nodes.pass_s(10)
             assert stored_elements(nodes, "n3") == 0
@@ -210,7 +210,7 @@ def test_a_replica_with_an_outdated_expiry_keeps_its_elements_in_anti_entropy() 
 
 async def fast_clock(is_expiry_first: bool, bucket: str = "plain") -> None:
     async with serving(3, bucket) as nodes:
-        nodes.lives["n1"].clock.offset_ms = 200
+        nodes.running["n1"].clock.offset_ms = 200
         fast, caller = nodes.caller("n1"), nodes.caller("n2")
         for i in range(3):
             # These writes carry the fast clock to all nodes.
@@ -247,7 +247,7 @@ def test_a_bucket_ttl_ends_elements_that_a_fast_clock_has_timestamped_later() ->
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=100))
             await nodes.pass_s(3)
-            nodes.lives["n1"].clock.offset_ms = 400
+            nodes.running["n1"].clock.offset_ms = 400
             await nodes.caller("n1")("SET", "fast", 1)
             caller = nodes.caller("n2")
             await fill(caller, 3)
@@ -268,7 +268,7 @@ def test_an_expiry_ends_an_element_of_a_fast_clock_under_a_raised_offset_limit()
             await first("HSET", key, "old", 1)
             await nodes.pass_s(1)
             slow_link(nodes, "n1", "n2", 0.03)
-            nodes.lives["n2"].clock.offset_ms = 4000
+            nodes.running["n2"].clock.offset_ms = 4000
             assert await second("HSET", key, "fast", 1) == 1
             assert await first("PEXPIRE", key, 2000) == 1
             await nodes.pass_s(3)
@@ -289,7 +289,7 @@ def test_a_delete_ends_an_acknowledged_element_of_a_fast_clock_that_its_coordina
             await nodes.caller("n1")("HSET", key, *(word for i in range(size) for word in (i, i)))
             await nodes.pass_s(1)
             slow_link(nodes, "n1", "n2", 0.03)
-            nodes.lives["n2"].clock.offset_ms = 400
+            nodes.running["n2"].clock.offset_ms = 400
             assert await nodes.caller("n2")("HSET", key, "fast", 1) == 1
             assert await nodes.caller("n1")("DEL", key) == 1
             await nodes.pass_s(1)
@@ -339,7 +339,7 @@ def test_a_delete_ends_an_earlier_element_that_its_coordinator_lacks(end: list[A
             keys = [f"k{i}" for i in range(12)]
             await done(nodes.caller("n2"), [["HSET", key, "first", "v"] for key in keys])
             await nodes.pass_s(0.1)
-            nodes.lives["n1"].clock.offset_ms = 300
+            nodes.running["n1"].clock.offset_ms = 300
             slow_link(nodes, "n1", "n2", 0.5)
             await done(nodes.caller("n1"), [["HSET", key, "fast", "v"] for key in keys])
             caller = nodes.caller("n3")
@@ -356,8 +356,8 @@ def test_a_large_collection_is_revived_by_an_element_newer_than_its_delete() -> 
 
     async def scenario() -> None:
         async with serving(3, "plain") as nodes:
-            for life in nodes.lives.values():
-                life.node.store.on_ended = lambda digests: None
+            for instance in nodes.running.values():
+                instance.node.store.on_ended = lambda digests: None
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.caller("n1")("SADD", "k", *range(2000))
             await nodes.pass_s(1)
@@ -475,7 +475,7 @@ def test_a_removal_without_confirmation_is_detected() -> None:
 
 
 def test_an_expiry_that_ends_only_older_timestamps_is_detected() -> None:
-    with endings.an_expiry_ends_only_older_stamps(), pytest.raises(AssertionError):
+    with endings.an_expiry_ends_only_older_timestamps(), pytest.raises(AssertionError):
         run(fast_clock(is_expiry_first=False))
 
 

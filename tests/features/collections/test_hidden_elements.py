@@ -209,7 +209,7 @@ def test_no_proof_passes_while_an_unreadable_key_has_hidden_elements():
             key, field = HashedKey.of(bucket, b"k"), HashedKey.of(bucket, b"k", b"%c0" % typed.HASH)
             items = [(key.digest, key.name, set_of(delete(now_ms - 10)._replace(actor=1)))]
             items.append((field.digest, field.name, set_of(string(now_ms - 15)._replace(actor=1))))
-            for name in cluster.lives:
+            for name in cluster.running:
                 cluster.node(name).store.merge_items(items)
             found = node.engine._keydir.find(key.digest)
             cluster.disks["n3"].flip(node.engine._log.segments[found.segment].path, found.offset + 60)

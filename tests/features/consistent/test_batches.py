@@ -7,13 +7,13 @@ import asyncio
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
-from tests.features.consistent.stories import call, exact_cluster, owners_of, replicas_of
+from tests.features.consistent.harness import call, leaders_of, replicas_of, strong_cluster
 from tests.node.cluster import BUCKET, GET, SET, Request, run
 
 
 def test_clients_at_all_nodes_get_each_number_once():
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             replies = await asyncio.gather(*(call(cluster, name, "INCR", "k") for name in cluster.names * 20))
             assert sorted(int(reply[1:]) for reply in replies) == list(range(1, 101))
 
@@ -22,7 +22,7 @@ def test_clients_at_all_nodes_get_each_number_once():
 
 def test_an_eventually_consistent_write_does_not_wait_for_a_strong_one_in_its_batch():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, *followers = replicas_of(cluster, b"k")
             await cluster.node(leader).bucket_changes.set_properties(b"p", BucketProperties(w=1))
             cluster.cut(leader, *followers)
@@ -42,11 +42,11 @@ def test_an_eventually_consistent_write_does_not_wait_for_a_strong_one_in_its_ba
 
 def test_operations_wait_for_an_election_and_keep_their_order():
     async def scenario():
-        async with exact_cluster(4) as cluster:
-            (leader,) = owners_of(cluster, b"k")
+        async with strong_cluster(4) as cluster:
+            (leader,) = leaders_of(cluster, b"k")
             cluster.crash(leader)
-            await cluster.wait_until(lambda: not any(cluster.sees(name, leader) for name in cluster.lives))
-            for name in cluster.lives:
+            await cluster.wait_until(lambda: not any(cluster.sees(name, leader) for name in cluster.running))
+            for name in cluster.running:
                 operations = [(SET, b"k", b"1"), (GET, b"k", b""), (SET, b"k", b"2"), (GET, b"k", b"")]
                 replies = await cluster.answer(cluster.submit(name, operations))
                 assert [reply.value for reply in replies if reply.ok] == [None, b"1", None, b"2"]
@@ -56,7 +56,7 @@ def test_operations_wait_for_an_election_and_keep_their_order():
 
 def test_the_metrics_count_each_operation_once():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await cluster.answer(cluster.submit("n1", [(SET, b"%d" % number, b"v") for number in range(30)]))
             await call(cluster, "n1", "EXPIRE", "1", 100)
             assert sum(cluster.node(name).instruments.done.value for name in cluster.names) == 31

@@ -11,7 +11,7 @@ import random
 import pytest
 
 from sadik.features.consistent import state_transfer
-from tests.features.consistent.stories import at_rest, exact_cluster, records_at, replicas_of, until_served
+from tests.features.consistent.harness import at_rest, records_at, replicas_of, strong_cluster, until_served
 from tests.node.cluster import run
 
 KEYS = 24
@@ -79,7 +79,7 @@ def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed,
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", rng.choice((0, 300, 1 << 20)))
 
     async def scenario():
-        async with exact_cluster(3, partitions=4, seed=seed) as cluster:
+        async with strong_cluster(3, partitions=4, seed=seed) as cluster:
             leader, away, third = replicas_of(cluster, b"k")
             await until_served(
                 cluster, leader, "MSET", *(word for key in range(KEYS) for word in (key_of(key), "old"))

@@ -9,14 +9,14 @@ import pytest
 from sadik.features.consistent import state_transfer
 from sadik.features.consistent.following import Following
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import run
@@ -70,7 +70,7 @@ async def check_only_the_large_one_waits(cluster, name, large, others):
 @pytest.mark.parametrize("index", [0, 2, -1])
 def test_only_the_large_partition_waits_after_its_leader_has_died(behind, index):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             keys = keys_of_one_term(cluster)
             large = keys.pop(index)
             leader, second, third = replicas_of(cluster, large)
@@ -94,7 +94,7 @@ def test_only_the_large_partition_waits_if_the_follower_that_has_it_dies():
     """A write in flight to the large partition waits for the copy, because only the leader has it."""
 
     async def scenario():
-        async with exact_cluster(3, limits={"request_timeout_ms": 8000}) as cluster:
+        async with strong_cluster(3, limits={"request_timeout_ms": 8000}) as cluster:
             keys = keys_of_one_term(cluster)
             large = keys.pop(1)
             leader, second, third = replicas_of(cluster, large)

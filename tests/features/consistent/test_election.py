@@ -11,15 +11,15 @@ import pytest
 
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
     counting,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     partition_of,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import run
@@ -32,12 +32,12 @@ async def write_without(cluster, absent, value):
 
 
 def salvaged(cluster):
-    return sum(life.node.strong.counts.salvaged for life in cluster.lives.values())
+    return sum(instance.node.strong.counts.salvaged for instance in cluster.running.values())
 
 
 def test_a_partition_serves_again_soon_after_its_leader_is_killed():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             others = [name for name in cluster.names if name != leader]
             async with counting(cluster, others, [b"k"]):
@@ -53,7 +53,7 @@ def test_a_partition_serves_again_soon_after_its_leader_is_killed():
 
 def test_a_candidate_that_is_behind_copies_before_it_serves():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             await write_without(cluster, second, "new")
             cluster.crash(leader)
@@ -65,7 +65,7 @@ def test_a_candidate_that_is_behind_copies_before_it_serves():
 
 def test_a_replica_that_cannot_reach_the_leader_relays_through_another_one():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, third = replicas_of(cluster, b"k")
             await cluster.isolate(leader, second)
             # Both ends of the link are demoted, so the leader changes once.
@@ -87,7 +87,7 @@ def test_a_replica_that_has_lost_its_disk_does_not_vote(loss):
     """Together with a stale replica, it would form a majority that lacks the last write."""
 
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             leader, second, third = replicas_of(cluster, b"k")
             await call(cluster, leader, "SET", "k", "old")
             await cluster.stop(second)
@@ -116,14 +116,14 @@ def test_a_replica_that_has_lost_its_disk_does_not_vote(loss):
 
 def test_a_partition_is_salvaged_from_the_last_copy_with_a_warning(caplog):
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             await at_rest(cluster)
             cluster.crash("n2")
             cluster.crash("n3")
             cluster.cut("n1")
             await cluster.wait_until(
-                lambda: not owners_of(cluster, b"k") and not bucket_at(cluster, "n1").terms
+                lambda: not leaders_of(cluster, b"k") and not bucket_at(cluster, "n1").terms
             )
             cluster.network.heal()
             for name in ("n2", "n3"):
@@ -139,7 +139,7 @@ def test_a_partition_is_salvaged_from_the_last_copy_with_a_warning(caplog):
 
 def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged():
     async def scenario():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+        async with strong_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             async with counting(cluster, cluster.names, [b"a", b"b", b"c"]):
                 for seed in range(3):
                     await cluster.pass_s(0.5)
@@ -157,7 +157,7 @@ def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged():
 @pytest.mark.parametrize("words", ["INCR k", "INCRBYFLOAT k 1"])
 def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, words):
     async def scenario():
-        async with exact_cluster(
+        async with strong_cluster(
             3, engine="log", storage={"sync": sync, "sync_interval_ms": 60_000}
         ) as cluster:
             leader, second, third = replicas_of(cluster, b"k")
@@ -185,9 +185,9 @@ def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, 
 )
 def test_a_reply_waits_for_fsync_unless_configured_otherwise(storage, waits):
     async def scenario():
-        async with exact_cluster(3, engine="log", storage=storage) as cluster:
-            for life in cluster.lives.values():
-                life.worker.delay_s = 0.1
+        async with strong_cluster(3, engine="log", storage=storage) as cluster:
+            for instance in cluster.running.values():
+                instance.worker.delay_s = 0.1
             began = cluster.loop.time()
             assert await call(cluster, "n1", "SET", "k", "v") == OK
             assert (cluster.loop.time() - began >= 0.1) == waits
@@ -203,7 +203,7 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
     """Such a node would store the promise, and later ask all replicas whether it may remove its copy."""
 
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             buckets = [bucket_at(cluster, name) for name in cluster.names[1:]]
 
             def foreign_promises():
@@ -231,7 +231,7 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
 @pytest.mark.parametrize("phase_ms", range(0, 50, 7))
 def test_a_handover_waits_neither_for_a_tick_nor_long_for_a_late_follower(phase_ms, lag_s, limit_s):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, successor, third = replicas_of(cluster, b"k")
             partition = partition_of(cluster, b"k")
             await cluster.pass_s(3 + phase_ms / 1000)

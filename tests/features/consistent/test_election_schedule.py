@@ -14,13 +14,13 @@ from sadik.features.consistent.sessions import ReplicaSession
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     replicas_of,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -52,7 +52,7 @@ def work(monkeypatch):
 )
 def test_an_idle_bucket_does_no_work_until_its_nodes_return(nodes, n, down, work):
     async def scenario():
-        async with exact_cluster(nodes, n=n, engine="log") as cluster:
+        async with strong_cluster(nodes, n=n, engine="log") as cluster:
             assert await call(cluster, "n1", "SET", "k", "v") == OK
             gone = cluster.names[nodes - down :]
             for name in gone:
@@ -71,7 +71,7 @@ def test_an_idle_bucket_does_no_work_until_its_nodes_return(nodes, n, down, work
 
 def test_a_repeatedly_failing_election_backs_off(work):
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             assert await call(cluster, "n1", "SET", "k", "v") == OK
             cluster.crash("n2")
             cluster.crash("n3")
@@ -88,7 +88,7 @@ def test_a_repeatedly_failing_election_backs_off(work):
 
 def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             for number in range(15):
                 await cluster.node("n1").bucket_changes.set_properties(
                     b"b%d" % number, BucketProperties(consistent=True)
@@ -116,7 +116,7 @@ def test_a_follower_learns_of_the_end_of_its_term_once_the_send_queue_drains(mon
     send = ReplicaSession.send
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             follower, partition = (
                 bucket_at(cluster, replicas_of(cluster, b"k")[1]),
                 partition_of(cluster, b"k"),

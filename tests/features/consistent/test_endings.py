@@ -16,14 +16,14 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import NO_MAJORITY_NS
 from sadik.features.consistent.voting import Ballot
 from tests.api.resp_node import OK, command
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     bucket_at,
     call,
     change_layout,
-    exact_cluster,
     partition_of,
     replicas_of,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -111,13 +111,13 @@ def send(cluster, name, text, key):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 4))])
 @pytest.mark.parametrize("timeout_ms", [SHORT_MS, LONG_MS])
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_ends(
+def test_unconfirmed_requests_fail_soon_and_accurately_when_their_term_ends(
     ending, timeout_ms, seed, monkeypatch
 ):
     rng = random.Random(f"{ending} {timeout_ms} {seed}")
 
     async def scenario():
-        async with exact_cluster(
+        async with strong_cluster(
             4, spares=1, partitions=8, limits={"request_timeout_ms": timeout_ms}
         ) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")

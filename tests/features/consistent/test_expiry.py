@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     call,
-    exact_cluster,
     records_at,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import run
@@ -29,7 +29,7 @@ from tests.node.cluster import run
 )
 def test_a_key_that_was_seen_expired_stays_gone_when_clocks_go_back(write, read, nothing):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             await call(cluster, leader, *write.split())
             assert await call(cluster, leader, "EXPIRE", "k", 600) == b":1\r\n"
@@ -44,10 +44,10 @@ def test_a_key_that_was_seen_expired_stays_gone_when_clocks_go_back(write, read,
 
 def test_a_replica_whose_clock_is_ahead_drops_no_lock():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             assert await call(cluster, leader, "SET", "k", "mine", "NX", "EX", 600) == OK
-            cluster.lives[second].clock.offset_ms = 3_600_000
+            cluster.running[second].clock.offset_ms = 3_600_000
             await cluster.pass_s(3)
             assert await call(cluster, second, "GETRANGE", "k", 0, -1) == bulk(b"mine")
             assert records_at(cluster, second) == records_at(cluster, leader) != {}
@@ -57,7 +57,7 @@ def test_a_replica_whose_clock_is_ahead_drops_no_lock():
 
 def test_a_persisted_key_does_not_expire():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             for key, write in (("a", "SET a 1"), ("b", "INCR b"), ("c", "SADD c m")):
                 await call(cluster, "n1", *write.split())
                 await call(cluster, "n1", "EXPIRE", key, 1)
@@ -73,13 +73,13 @@ def test_deleted_expired_emptied_and_replaced_keys_leave_no_records():
     PEXPIRE e 10 | ZADD f 1 m | SET f v | INCR g | DEL g | HSET h f v g w | HDEL h f"""
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             for line in lines.replace("\n", "|").split("|"):
                 assert not (await call(cluster, "n1", *line.split())).startswith(b"-")
             await cluster.pass_s(2)
             for _ in range(3):
-                for life in cluster.lives.values():
-                    await cluster.wait_until(lambda node=life.node: not node.collect())
+                for instance in cluster.running.values():
+                    await cluster.wait_until(lambda node=instance.node: not node.collect())
             await at_rest(cluster)
             # f, h and its field
             assert [len(records_at(cluster, name)) for name in cluster.names] == [3, 3, 3]
@@ -90,10 +90,10 @@ def test_deleted_expired_emptied_and_replaced_keys_leave_no_records():
 
 def test_popped_jobs_and_expired_fields_are_removed_without_the_full_scan():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await cluster.pass_s(2)
-            for life in cluster.lives.values():
-                life.node.scans.step = lambda: False
+            for instance in cluster.running.values():
+                instance.node.scans.step = lambda: False
             for line in ("RPUSH q a b c", "LPOP q 2", "HSET h f v g w", "PEXPIRE h 10"):
                 assert not (await call(cluster, "n1", *line.split())).startswith(b"-")
             await cluster.pass_s(65)

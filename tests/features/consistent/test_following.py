@@ -6,15 +6,15 @@ from sadik.features.consistent import following
 from sadik.features.consistent.messages import End, Join, Origin
 from sadik.features.consistent.voting import NO_POSITION, Ballot
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -23,7 +23,7 @@ from tests.node.cluster import BUCKET, run
 
 def test_a_follower_that_misses_a_round_leaves_and_catches_up():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             session = term_of(cluster, b"k")._followers[second].session
             session.send = lambda message: delattr(session, "send") or True
@@ -37,7 +37,7 @@ def test_a_follower_that_misses_a_round_leaves_and_catches_up():
 
 def test_an_invitation_under_an_old_ballot_is_refused():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             replies, old = [], NO_POSITION._replace(ballot=Ballot(0, "n1", 0))
             role = bucket_at(cluster, "n2").roles[0]
             bucket_at(cluster, "n1").sessions.begin("n2", replies.append).send(
@@ -52,13 +52,13 @@ def test_an_invitation_under_an_old_ballot_is_refused():
 
 def test_no_write_is_acknowledged_before_a_majority_has_synced_it():
     async def scenario():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+        async with strong_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             leader, second, third = replicas_of(cluster, b"k")
-            cluster.lives[second].worker.delay_s = 1.5
+            cluster.running[second].worker.delay_s = 1.5
             assert await call(cluster, leader, "SET", "k", "1") == OK
-            cluster.lives[third].worker.delay_s = 1.5
+            cluster.running[third].worker.delay_s = 1.5
             assert UNKNOWN in await call(cluster, leader, "SET", "k", "2")
-            cluster.lives[second].worker.delay_s = cluster.lives[third].worker.delay_s = 0
+            cluster.running[second].worker.delay_s = cluster.running[third].worker.delay_s = 0
             assert await until_served(cluster, leader, "GET", "k") == bulk(b"2")
 
     run(scenario())
@@ -66,7 +66,7 @@ def test_no_write_is_acknowledged_before_a_majority_has_synced_it():
 
 def test_a_replica_that_comes_back_compares_only_the_partitions_that_have_changed(monkeypatch):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "MSET", *range(200))
             last = replicas_of(cluster, b"k")[-1]
             await at_rest(cluster)

@@ -7,7 +7,7 @@ import pytest
 from sadik.errors import ProtocolError, StorageFull
 from sadik.features.consistent.voting import INTACT, MIXED, Ballot
 from sadik.node.data.items import EXCHANGE, encode_items
-from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.features.consistent.harness import at_rest, bucket_at, call, strong_cluster
 from tests.node.cluster import run
 
 
@@ -22,7 +22,7 @@ def state_of(hard_state):
 
 def test_a_killed_replica_knows_its_promises_and_positions():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             for number in range(40):
                 await call(cluster, "n1", "SET", number, "v")
             await at_rest(cluster)
@@ -41,7 +41,7 @@ def test_a_killed_replica_knows_its_promises_and_positions():
 
 def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             hard_state = bucket_at(cluster, "n1").hard_state
             cursor, before = hard_state.cursors[0], state_of(hard_state)
 
@@ -64,7 +64,7 @@ def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
 
 def test_an_invalid_version_set_is_refused():
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             with pytest.raises(ProtocolError, match="invalid version set"):
                 bucket_at(cluster, "n1").hard_state.batch_of(
                     encode_items([(bytes(16), b"\x010\x00\x01k", b"?")], EXCHANGE)

@@ -15,15 +15,15 @@ from sadik.features.consistent.sessions import ReplicaSession
 from sadik.features.consistent.voting import INTACT, MIXED
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     accept_loss,
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import run
@@ -37,11 +37,11 @@ def active_segment(disk):
 @pytest.mark.parametrize(
     ("sync", "twelfth"), [("interval", 11), *(("always", number) for number in range(12))]
 )
-def test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end(sync, twelfth):
+def test_corruption_of_the_last_log_write_is_not_mistaken_for_a_torn_write(sync, twelfth):
     """The follower would fall back to its previous position, and form a majority with the third replica."""
 
     async def scenario():
-        async with exact_cluster(3, engine="log", storage={"sync": sync}) as cluster:
+        async with strong_cluster(3, engine="log", storage={"sync": sync}) as cluster:
             leader, second, third = replicas_of(cluster, b"k")
             assert await call(cluster, leader, "SET", "k", "old") == OK
             await at_rest(cluster)
@@ -119,10 +119,10 @@ async def lose_the_leader_during_a_copy(cluster, monkeypatch, pages):
 
 def test_a_follower_stays_intact_while_it_copies_and_the_leader_writes(monkeypatch):
     async def scenario():
-        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
+        async with strong_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
             assert await lose_the_leader_during_a_copy(cluster, monkeypatch, pages=0) == INTACT
             assert await call(cluster, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
-            assert not any(cluster.node(name).strong.counts.salvaged for name in cluster.lives)
+            assert not any(cluster.node(name).strong.counts.salvaged for name in cluster.running)
 
     run(scenario())
 
@@ -132,8 +132,8 @@ def test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy(monkeypatch):
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", 0)
 
     async def scenario():
-        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
+        async with strong_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
             assert await lose_the_leader_during_a_copy(cluster, monkeypatch, pages=2) == MIXED
-            assert any(cluster.node(name).strong.counts.salvaged for name in cluster.lives)
+            assert any(cluster.node(name).strong.counts.salvaged for name in cluster.running)
 
     run(scenario())

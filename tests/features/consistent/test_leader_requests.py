@@ -9,13 +9,13 @@ import pytest
 from sadik.commands.core.replies import texts_of
 from sadik.errors import Unavailable
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     call,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     partition_of,
     replicas_of,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -34,7 +34,7 @@ async def values(cluster, name):
 
 def test_writes_without_a_context_leave_no_siblings():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             await asyncio.gather(*(put(cluster, name, name.encode()) for name in cluster.names))
             found = [await values(cluster, name) for name in cluster.names]
             assert len(found[0]) == 1
@@ -45,7 +45,7 @@ def test_writes_without_a_context_leave_no_siblings():
 
 def test_a_delete_with_a_context_spares_a_newer_value():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             old, new = await put(cluster, "n1", b"old"), await put(cluster, "n2", b"new")
             delete = cluster.plain("n3").delete
             await delete(BUCKET, b"k", context=old.context, options=NO_OPTIONS)
@@ -58,8 +58,8 @@ def test_a_delete_with_a_context_spares_a_newer_value():
 
 def test_a_single_read_and_write_need_the_majority():
     async def scenario():
-        async with exact_cluster(3) as cluster:
-            (leader,) = owners_of(cluster, b"k")
+        async with strong_cluster(3) as cluster:
+            (leader,) = leaders_of(cluster, b"k")
             cluster.cut(leader)
             read, write = await asyncio.gather(
                 values(cluster, leader), put(cluster, leader, b"v"), return_exceptions=True
@@ -74,7 +74,7 @@ def test_a_copy_stores_no_value_that_is_not_confirmed():
     """One node leads both keys, and only the source's partition has lost its majority."""
 
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             leader, *followers = replicas_of(cluster, b"k")
             keys = (b"%d" % number for number in range(999))
             other = next(
@@ -95,7 +95,7 @@ def test_a_copy_stores_no_value_that_is_not_confirmed():
 
 def test_scan_lists_all_acknowledged_keys_and_a_flush_deletes_them():
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             for name in cluster.names:
                 assert await call(cluster, "n1", "MSET", *range(100)) == OK
                 await call(cluster, "n1", "SADD", "set", "old")
@@ -112,13 +112,13 @@ def test_scan_lists_all_acknowledged_keys_and_a_flush_deletes_them():
 @pytest.mark.parametrize("words", ["KEYS *", "FLUSHDB"])
 def test_a_partition_without_a_majority_is_not_silently_skipped(words):
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             assert partition_of(cluster, b"k") < 16
             for name in replicas_of(cluster, b"k")[1:]:
                 cluster.crash(name)
             await cluster.pass_s(3)
-            for name in cluster.lives:
+            for name in cluster.running:
                 assert (await call(cluster, name, *words.split())).startswith(b"-UNAVAILABLE")
 
     run(scenario())

@@ -11,13 +11,13 @@ from sadik.features.consistent.hard_state import LOSS_REPORTED_MS
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import SimFiles
 from tests.api.node_reports import overview_of
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import BUCKET, Cluster, run
@@ -25,7 +25,9 @@ from tests.node.cluster import BUCKET, Cluster, run
 
 def emptied(cluster):
     """The partitions that some node reports as restarted without any data."""
-    losses = [loss for name in cluster.lives for loss in bucket_at(cluster, name).hard_state.recent_losses()]
+    losses = [
+        loss for name in cluster.running for loss in bucket_at(cluster, name).hard_state.recent_losses()
+    ]
     return sorted(partition for loss in losses if loss.is_total for partition in loss.partitions)
 
 
@@ -44,7 +46,7 @@ async def wipe(cluster, names):
 @pytest.mark.parametrize(("nodes", "n"), [(2, 1), (4, 3), (5, 3)])
 def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, caplog):
     async def scenario():
-        async with exact_cluster(nodes, n=n, engine="log") as cluster:
+        async with strong_cluster(nodes, n=n, engine="log") as cluster:
             key = key_apart_from(cluster, "n1")
             assert await call(cluster, "n1", "INCR", key) == b":1\r\n"
             assert emptied(cluster) == []
@@ -69,7 +71,7 @@ def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, ca
 
 def test_the_doctor_names_the_partitions_that_have_lost_data():
     async def scenario():
-        async with exact_cluster(4, engine="log") as cluster:
+        async with strong_cluster(4, engine="log") as cluster:
             wanted = bucket_at(cluster, "n1").assigned
             await wipe(cluster, ["n2", "n3", "n4"])
             overviews = [overview_of(cluster, name) for name in cluster.names]
@@ -95,7 +97,7 @@ def test_the_doctor_names_the_partitions_that_have_lost_data():
 
 def test_a_member_that_was_wiped_earlier_relearns_which_partitions_have_opened():
     async def scenario():
-        async with exact_cluster(2, n=1, engine="log") as cluster:
+        async with strong_cluster(2, n=1, engine="log") as cluster:
             key = key_apart_from(cluster, "n2")
             await wipe(cluster, ["n2"])
             assert partition_of(cluster, key) not in emptied(cluster)
@@ -111,7 +113,7 @@ def test_a_member_that_was_wiped_earlier_relearns_which_partitions_have_opened()
 
 def test_a_bucket_that_is_removed_and_recreated_has_lost_nothing():
     async def scenario():
-        async with exact_cluster(4, engine="log") as cluster:
+        async with strong_cluster(4, engine="log") as cluster:
             for name in ("n2", "n3"):
                 assert await call(cluster, "n1", "INCR", "k") == b":1\r\n"
                 cluster.delay = lambda: 0.003

@@ -8,12 +8,12 @@ import pytest
 
 from sadik.features.consistent.term import Term
 from tests.api.resp_node import OK, bulk, command
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     replicas_of,
+    strong_cluster,
     term_of,
 )
 from tests.node.cluster import run
@@ -56,7 +56,7 @@ def pause_elections(cluster, key, monkeypatch):
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
 def test_an_unlock_does_not_overtake_the_write_before_it(asked, fault, monkeypatch):
     async def scenario():
-        async with exact_cluster(3, n=1, engine="log") as cluster:
+        async with strong_cluster(3, n=1, engine="log") as cluster:
             for number, write in enumerate(WRITES):
                 data, lock = key_of(cluster, "n1", b"d%d-" % number), key_of(cluster, "n2", b"l")
                 assert await call(cluster, "n2", "SET", lock, "held") == OK
@@ -64,7 +64,7 @@ def test_an_unlock_does_not_overtake_the_write_before_it(asked, fault, monkeypat
                     if fault == "no owner":
                         pause_elections(cluster, data, patch)
                     else:
-                        patch.setattr(cluster.lives["n1"].worker, "delay_s", 0.3)
+                        patch.setattr(cluster.running["n1"].worker, "delay_s", 0.3)
                     replies = pipeline(cluster, asked, f"{write};{UNLOCKS[number % 2]}", data, lock)
                     await cluster.pass_s(0.2)
                     assert await call(cluster, "n2", "GET", lock) == bulk(b"held"), write
@@ -77,15 +77,15 @@ def test_an_unlock_does_not_overtake_the_write_before_it(asked, fault, monkeypat
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
 def test_a_read_keeps_its_place_between_a_lock_and_its_release(asked):
     async def scenario():
-        async with exact_cluster(3, n=1, engine="log") as cluster:
+        async with strong_cluster(3, n=1, engine="log") as cluster:
             data, lock = key_of(cluster, "n1", b"d"), key_of(cluster, "n2", b"l")
-            cluster.lives["n2"].worker.delay_s = 0.3
+            cluster.running["n2"].worker.delay_s = 0.3
             replies = pipeline(cluster, asked, "SET L held NX;GET D", data, lock)
             await cluster.pass_s(0.1)
             assert await call(cluster, "n1", "SET", data, "before the lock") == OK
             assert await replies == [OK, bulk(b"before the lock")]
 
-            cluster.lives["n2"].worker.delay_s, cluster.lives["n1"].worker.delay_s = 0, 0.3
+            cluster.running["n2"].worker.delay_s, cluster.running["n1"].worker.delay_s = 0, 0.3
             slow = asyncio.ensure_future(call(cluster, "n1", "SET", data, "slow"))
             await cluster.pass_s(0.01)
             replies = pipeline(cluster, asked, "GET D;DEL L", data, lock)
@@ -100,7 +100,7 @@ def test_one_leader_keeps_the_order_across_its_terms():
     """The lock's majority responds, and the data's majority does not."""
 
     async def scenario():
-        async with exact_cluster(3, n=2, peers={"peer_timeout_ms": 1500}) as cluster:
+        async with strong_cluster(3, n=2, peers={"peer_timeout_ms": 1500}) as cluster:
             keys = [b"%d" % number for number in range(99)]
             data, lock = (
                 next(key for key in keys if replicas_of(cluster, key) == ["n1", other])
@@ -125,7 +125,7 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
         write(term, batch, *rest, **named)
 
     async def scenario():
-        async with exact_cluster(1, n=1) as cluster:
+        async with strong_cluster(1, n=1) as cluster:
             await call(cluster, "n1", "SET", "lock", "held")
             await call(cluster, "n1", "HSET", "data", "f", "1")
             monkeypatch.setattr(Term, "write", recording_write)
@@ -141,7 +141,7 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
 )
 def test_reads_share_round_trips_and_so_do_the_writes_of_one_slot(text, round_trips):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             data, lock = key_of(cluster, "n1", b"d"), key_of(cluster, "n2", b"l")
             assert partition_of(cluster, data) != partition_of(cluster, lock)
             await cluster.pass_s(3)

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.features.consistent.hard_state import stored_states
 from sadik.features.consistent.partition_routes import PartitionRoutes
-from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.features.consistent.harness import at_rest, bucket_at, call, strong_cluster
 from tests.node.cluster import run
 
 
@@ -33,7 +33,7 @@ def check_against_a_new_computation(cluster, name):
 def test_routes_and_table_stay_correct_throughout_crashes_and_restarts(seed):
     async def scenario():
         rng = random.Random(seed)
-        async with exact_cluster(5, engine="log") as cluster:
+        async with strong_cluster(5, engine="log") as cluster:
 
             async def watch(names):
                 for _ in range(40):
@@ -56,7 +56,7 @@ def test_routes_and_table_stay_correct_throughout_crashes_and_restarts(seed):
 
 def test_routes_stay_the_same_object_while_no_route_changes():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             bucket = bucket_at(cluster, "n1")
             before = bucket.routes()
             bucket.on_cluster_change()

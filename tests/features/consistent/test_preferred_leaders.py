@@ -9,7 +9,7 @@ import pytest
 
 from sadik.features.consistent.preferred_leaders import with_common_leaders
 from tests.commands.nodes import done, serving
-from tests.features.consistent.stories import bucket_at
+from tests.features.consistent.harness import bucket_at
 from tests.node.cluster import run
 
 
@@ -21,7 +21,7 @@ def layout_of(count):
 
 
 def leaders(cluster):
-    return [name for name in cluster.lives if bucket_at(cluster, name).terms]
+    return [name for name in cluster.running if bucket_at(cluster, name).terms]
 
 
 @pytest.mark.parametrize("count", [4, 5, 6, 8, 12])

@@ -6,14 +6,14 @@ import pytest
 
 from sadik.api.supervision.scaling import is_spare
 from sadik.ids import node_of, process_number
-from tests.features.consistent.stories import at_rest, bucket_at, call, counting, exact_cluster, records_at
-from tests.features.processes.stories import KEYS, arrange, fill, scaler_of, step, values
+from tests.features.consistent.harness import at_rest, bucket_at, call, counting, records_at, strong_cluster
+from tests.features.processes.scenarios import KEYS, arrange, fill, scaler_of, step, values
 from tests.node.cluster import run
 
 
 async def end_spare(cluster, node, count):
     """End the processes that are no longer wanted, and delete their directories, as the supervisor does."""
-    spare = [name for name in cluster.lives if node_of(name) == node and process_number(name) > count]
+    spare = [name for name in cluster.running if node_of(name) == node and process_number(name) > count]
     for name in spare:
         await cluster.wait_until(lambda name=name: is_spare(cluster.node(name)), f"{name} holds nothing", 60)
         cluster.crash(name)
@@ -29,7 +29,7 @@ async def end_spare(cluster, node, count):
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_keys_stay_and_counters_count_while_the_number_of_processes_changes(nodes):
     async def scenario():
-        async with exact_cluster(nodes, engine="log") as cluster:
+        async with strong_cluster(nodes, engine="log") as cluster:
             await fill(cluster)
             await call(cluster, "n1", "SADD", "set", *range(20))
             for count in (3, 2, 1, 2):
@@ -47,7 +47,7 @@ def test_keys_stay_and_counters_count_while_the_number_of_processes_changes(node
                     assert len({*map(node_of, wanted)}) == len(wanted) == nodes
                 await cluster.pass_s(5)
                 await cluster.collect(0)
-                assert sum(len(records_at(cluster, name)) for name in cluster.lives) == nodes * (
+                assert sum(len(records_at(cluster, name)) for name in cluster.running) == nodes * (
                     len(KEYS) + 21
                 )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from sadik.features.consistent.voting import Voter
-from tests.features.consistent.stories import call, exact_cluster, replicas_of, term_of
+from tests.features.consistent.harness import call, replicas_of, strong_cluster, term_of
 from tests.node.cluster import run
 
 
@@ -18,7 +18,7 @@ def error_of_closing(term):
 
 def test_a_request_whose_round_was_never_sent_has_no_majority():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             error = error_of_closing(term_of(cluster, b"k"))
             assert (error.received, error.required, len(error.reasons)) == (0, 2, 3)
 
@@ -27,7 +27,7 @@ def test_a_request_whose_round_was_never_sent_has_no_majority():
 
 def test_a_membership_change_reports_the_set_that_lacks_its_majority():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             term, (leader, *followers) = term_of(cluster, b"k"), replicas_of(cluster, b"k")
             (old,) = term.cursor.voters
             cluster.cut(leader)

@@ -6,22 +6,22 @@ from sadik.errors import StorageFull
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
 from tests.api.resp_node import OK
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
     change_layout,
-    exact_cluster,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
 )
 from tests.node.cluster import run
 
 
-def test_an_owner_that_is_cut_off_answers_no_read():
+def test_an_isolated_leader_answers_no_read():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             assert await call(cluster, leader, "SET", "k", "old") == OK
             await at_rest(cluster)
@@ -31,7 +31,7 @@ def test_an_owner_that_is_cut_off_answers_no_read():
     run(scenario())
 
 
-def test_old_and_new_voters_decide_together_in_between(monkeypatch):
+def test_a_change_of_voters_goes_through_joint_consensus(monkeypatch):
     append, changes = HardState.append, []
 
     def recording_append(self, cursor, timestamp, batch, removed, voters):
@@ -40,7 +40,7 @@ def test_old_and_new_voters_decide_together_in_between(monkeypatch):
         append(self, cursor, timestamp, batch, removed, voters)
 
     async def scenario():
-        async with exact_cluster(5, spares=2) as cluster:
+        async with strong_cluster(5, spares=2) as cluster:
             monkeypatch.setattr(HardState, "append", recording_append)
             await change_layout(cluster, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
             await at_rest(cluster, within_s=100)
@@ -52,7 +52,7 @@ def test_old_and_new_voters_decide_together_in_between(monkeypatch):
 
 def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, third = replicas_of(cluster, b"k")
             await cluster.isolate(third)
             assert await call(cluster, leader, "SET", "k", "1") == OK
@@ -69,7 +69,7 @@ def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
 
 def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             engine = cluster.node(second).engine
             write_step = engine.write_step

@@ -16,7 +16,7 @@ from sadik.features.operations.stop_advisor import non_voters
 from sadik.features.operations.stop_check import Availability, losses
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.node_reports import by_name, overview_of, scraped
-from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.features.consistent.harness import at_rest, bucket_at, call, strong_cluster
 from tests.node.cluster import BUCKET, run
 
 NAMES = ("partitions_owned", "partitions_without_majority", "takeovers_total", "salvaged_partitions_total")
@@ -52,7 +52,7 @@ def test_leader_is_that_of_the_newest_ballot():
 
 def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             before = {name: metrics_of(cluster, name) for name in cluster.names}
             assert sum(owned for owned, *_ in before.values()) == 16
             assert all(lacking == salvaged == 0 for _, lacking, _, salvaged in before.values())
@@ -83,7 +83,7 @@ def test_overview_names_the_partitions_without_a_majority():
     """Fallbacks keep eventually consistent buckets available, but do not help a strongly consistent one."""
 
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             overviews = {name: overview_of(cluster, name) for name in cluster.names}
             await cluster.node("n1").bucket_changes.set_properties(b"a b", BucketProperties(consistent=True))
             await cluster.pass_s(3)
@@ -121,7 +121,7 @@ def test_overview_names_the_partitions_without_a_majority():
 
 def test_can_stop_counts_only_primaries_that_vote():
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             overviews = {name: overview_of(cluster, name) for name in cluster.names}
             administration = cluster.node("n1").administration
             wanted = bucket_at(cluster, "n1").assigned

@@ -13,14 +13,14 @@ from sadik.features.consistent import restoring
 from sadik.kernels import digest, typed, versions
 from sadik.node.data.items import EXCHANGE, encode_items
 from sadik.node.identity import FROM_BACKUP
-from tests.backup.stories import disk_of, exact_packets, restore_exact, restoring_at
-from tests.features.consistent.stories import (
+from tests.backup.scenarios import disk_of, restore_strong, restoring_at, strong_packets
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     records_at,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -37,11 +37,11 @@ def small_pieces(monkeypatch):
 
 
 async def backup_after(*commands, hours=0):
-    async with exact_cluster(1, engine="log") as cluster:
+    async with strong_cluster(1, engine="log") as cluster:
         cluster.set_clocks(hours)
         for words in commands:
             assert not (await call(cluster, "n1", *words)).startswith(b"-")
-        return exact_packets(cluster)
+        return strong_packets(cluster)
 
 
 async def members(cluster, key="set"):
@@ -52,10 +52,10 @@ def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
     async def scenario():
         writes = ("MSET", "{t}a", "old", "{t}b", "old"), ("INCRBY", "n", 5), ("SADD", "set", "old")
         sent = await backup_after(*writes, ("HSET", "hash", "f", "old"), hours=5)
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "{t}a", "new")
             await call(cluster, "n1", "SADD", "set", "new")
-            assert await restore_exact(cluster, sent) == {"keys": 7, "kept": 2, "refused": 0}
+            assert await restore_strong(cluster, sent) == {"keys": 7, "kept": 2, "refused": 0}
             assert await call(cluster, "n2", "MGET", "{t}a", "{t}b") == b"*2\r\n$3\r\nnew\r\n$3\r\nold\r\n"
             assert await members(cluster) == [b"new"]
             restored = max(map(versions.timestamp_max, records_at(cluster, "n1").values()))
@@ -65,7 +65,7 @@ def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
             assert term_of(cluster, b"hash").cursor.stamp > restored
             await at_rest(cluster)
             before = records_at(cluster, "n1")
-            assert (await restore_exact(cluster, sent, "n3"))["kept"] == 5
+            assert (await restore_strong(cluster, sent, "n3"))["kept"] == 5
             await at_rest(cluster)
             assert [records_at(cluster, name) for name in cluster.names] == [before] * 3
             # A delete must hide the elements, whose timestamps are ahead of the clock.
@@ -82,15 +82,15 @@ def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
 def test_a_deleted_collection_comes_back_without_its_later_elements(end):
     async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS), ("SREM", "set", MEMBERS[0]))
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SADD", "set", *range(30))
             assert len(await members(cluster)) == 30
             await call(cluster, "n1", *end)
             await cluster.pass_s(0.01)
-            assert (await restore_exact(cluster, sent))["kept"] == 0
+            assert (await restore_strong(cluster, sent))["kept"] == 0
             assert await members(cluster) == MEMBERS[1:]
-            cluster.crash(*owners_of(cluster, b"set"))
-            assert await until_served(cluster, next(iter(cluster.lives)), "SCARD", "set") == b":24\r\n"
+            cluster.crash(*leaders_of(cluster, b"set"))
+            assert await until_served(cluster, next(iter(cluster.running)), "SCARD", "set") == b":24\r\n"
 
     run(scenario())
 
@@ -99,18 +99,18 @@ def test_a_large_collection_is_resumed_only_after_an_interrupted_restore():
     async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
         assert len(sent) == 3
-        async with exact_cluster(3) as cluster:
-            await restore_exact(cluster, sent[:2])
+        async with strong_cluster(3) as cluster:
+            await restore_strong(cluster, sent[:2])
             assert len(await members(cluster)) == 20
             await call(cluster, "n1", "EXPIRE", "set", 5000)
-            await restore_exact(cluster, sent)
+            await restore_strong(cluster, sent)
             assert await members(cluster) == MEMBERS
             assert await call(cluster, "n1", "TTL", "set") != b":-1\r\n"
             await call(cluster, "n1", "SREM", "set", *MEMBERS[1:])
             await cluster.collect(0)
             await at_rest(cluster)
             assert len(records_at(cluster, "n1")) == 2
-            assert (await restore_exact(cluster, sent))["kept"] == 1
+            assert (await restore_strong(cluster, sent))["kept"] == 1
             assert await members(cluster) == MEMBERS[:1]
 
     run(scenario())
@@ -130,11 +130,11 @@ def test_the_unfinished_mark_leaves_the_clock_of_a_revived_collection_alone(kind
 def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
     async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
-        async with exact_cluster(3) as cluster:
-            await restore_exact(cluster, sent[:1])
+        async with strong_cluster(3) as cluster:
+            await restore_strong(cluster, sent[:1])
             await call(cluster, "n1", "DEL", "set")
             await call(cluster, "n1", "SADD", "set", "new")
-            await restore_exact(cluster, sent)
+            await restore_strong(cluster, sent)
             assert await members(cluster) == [b"new"]
 
     run(scenario())
@@ -143,14 +143,14 @@ def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
 def test_a_delete_between_two_pieces_removes_only_the_earlier_ones():
     async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
-        async with exact_cluster(3) as cluster:
-            await restore_exact(cluster, sent[:1])
+        async with strong_cluster(3) as cluster:
+            await restore_strong(cluster, sent[:1])
             deleted = await members(cluster)
             await call(cluster, "n1", "DEL", "set")
-            await restore_exact(cluster, sent[1:])
+            await restore_strong(cluster, sent[1:])
             assert await members(cluster) == sorted({*MEMBERS} - {*deleted})
             await call(cluster, "n1", "DEL", "set")
-            await restore_exact(cluster, sent)
+            await restore_strong(cluster, sent)
             assert await members(cluster) == MEMBERS
 
     run(scenario())
@@ -159,16 +159,18 @@ def test_a_delete_between_two_pieces_removes_only_the_earlier_ones():
 def test_a_restore_needs_a_majority_and_survives_the_leaders_crash():
     async def scenario():
         sent = await backup_after(("SET", "key", "value"))
-        async with exact_cluster(3) as cluster:
-            (leader,) = owners_of(cluster, b"key")
+        async with strong_cluster(3) as cluster:
+            (leader,) = leaders_of(cluster, b"key")
             cluster.cut(leader)
             with pytest.raises(Unavailable, match="majority"):
-                await restore_exact(cluster, sent, leader)
+                await restore_strong(cluster, sent, leader)
             await cluster.heal()
             await at_rest(cluster)
-            await restore_exact(cluster, sent, leader)
+            await restore_strong(cluster, sent, leader)
             cluster.crash(leader)
-            assert await until_served(cluster, next(iter(cluster.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
+            assert (
+                await until_served(cluster, next(iter(cluster.running)), "GET", "key") == b"$5\r\nvalue\r\n"
+            )
 
     run(scenario())
 
@@ -178,8 +180,8 @@ def test_a_forwarded_restore_whose_reply_is_lost_may_have_been_applied(monkeypat
 
     async def scenario():
         sent = await backup_after(("SET", "key", "value"))
-        async with exact_cluster(3) as cluster:
-            (leader,) = owners_of(cluster, b"key")
+        async with strong_cluster(3) as cluster:
+            (leader,) = leaders_of(cluster, b"key")
             sender = next(name for name in cluster.names if name != leader)
 
             async def cut_off_sender(*arguments):
@@ -188,7 +190,7 @@ def test_a_forwarded_restore_whose_reply_is_lost_may_have_been_applied(monkeypat
 
             monkeypatch.setattr(restoring, "restore", cut_off_sender)
             with pytest.raises(Unavailable, match=r"may have been applied$") as failure:
-                await restore_exact(cluster, sent, sender)
+                await restore_strong(cluster, sent, sender)
             assert failure.value.maybe_applied
             assert await until_served(cluster, leader, "GET", "key") == b"$5\r\nvalue\r\n"
 
@@ -206,10 +208,10 @@ def test_a_restore_that_fails_after_its_first_entry_may_have_been_applied(monkey
 
     async def scenario():
         sent = await backup_after(*(("SET", b"{t}%d" % number, "old") for number in range(8)))
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             monkeypatch.setattr(restoring, "_write", only_once)
             with pytest.raises(reported, match=r"^a test; part of the restore may have been") as failure:
-                await restore_exact(cluster, sent)
+                await restore_strong(cluster, sent)
             assert failure.value.maybe_applied
             assert len(records_at(cluster, "n1")) == 4
 
@@ -220,9 +222,9 @@ def test_a_client_that_writes_during_a_restore_keeps_its_values():
     async def scenario():
         keys = [b"{t}%d" % number for number in range(40)]
         sent = await backup_after(*(("SET", key, "old") for key in keys))
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             writes = (call(cluster, "n2", "SET", key, "new") for key in keys[::2])
-            await asyncio.gather(restore_exact(cluster, sent), *writes)
+            await asyncio.gather(restore_strong(cluster, sent), *writes)
             assert (await call(cluster, "n3", "MGET", *keys)).split()[2::2] == [b"new", b"old"] * 20
 
     run(scenario())
@@ -236,7 +238,7 @@ def packet(*sets, element=b""):
 def test_a_bucket_with_the_other_consistency_mode_is_refused_by_name():
     async def scenario():
         sent = packet(versions.event(b"", None, 1, 8, payload=b"v"))
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             result = await restoring_at(cluster, "n1").merge(sent)
             assert (result["refused"], result["reasons"]) == (
                 1,
@@ -257,7 +259,7 @@ def test_a_bucket_with_the_other_consistency_mode_is_refused_by_name():
 def test_records_that_no_strongly_consistent_bucket_can_hold_are_refused():
     async def scenario():
         first, second = (versions.event(b"", None, actor, 8, payload=b"v") for actor in (1, 7))
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             for sent, reason in [
                 (packet(versions.merge(first, second)), "has siblings"),
                 (packet(first, first), "appears twice"),
@@ -283,7 +285,7 @@ def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
     """It has confirmed a write since the backup. With a replica that lacks the write it is no majority."""
 
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "key", "old")
             await at_rest(cluster)
             disk, incarnation = from_backup(cluster, "n2"), bucket_at(cluster, "n2").hard_state.incarnation
@@ -309,7 +311,7 @@ def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
 
 def test_a_cluster_restored_from_backups_continues_from_the_newest_copy():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "gone", "old")
             await at_rest(cluster)
             disks = {"n1": from_backup(cluster, "n1")}

@@ -9,13 +9,13 @@ from sadik.kernels import replica, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import HashedKey
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at, until_served
+from tests.features.consistent.harness import at_rest, call, records_at, strong_cluster, until_served
 from tests.node.cluster import BUCKET, Cluster, run
 
 
 def test_no_hint_repair_or_anti_entropy_can_write_to_a_strongly_consistent_bucket():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             await at_rest(cluster)
             node, before = cluster.node("n2"), records_at(cluster, "n2")
@@ -32,7 +32,7 @@ def test_no_hint_repair_or_anti_entropy_can_write_to_a_strongly_consistent_bucke
 
 def test_anti_entropy_does_not_resurrect_a_key_that_the_leader_has_removed():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             await at_rest(cluster)
             digest = next(iter(records_at(cluster, "n1")))
@@ -47,7 +47,7 @@ def test_anti_entropy_does_not_resurrect_a_key_that_the_leader_has_removed():
 
 def test_an_idle_strongly_consistent_bucket_writes_nothing():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             await at_rest(cluster)
             tickets = [cluster.node(name).store.ticket_last for name in cluster.names]
@@ -69,7 +69,7 @@ def test_a_bucket_with_keys_is_not_converted_while_a_member_without_data_is_down
                     BUCKET, BucketProperties(consistent=True)
                 )
             assert await call(cluster, "n2", "SET", "k", "v") == OK
-            assert not any(cluster.node(name).buckets.is_strong(BUCKET) for name in cluster.lives)
+            assert not any(cluster.node(name).buckets.is_strong(BUCKET) for name in cluster.running)
 
     run(scenario())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.features.consistent.messages import End, Poll, PollReply, Round
-from tests.features.consistent.stories import bucket_at, exact_cluster, is_at_rest
+from tests.features.consistent.harness import bucket_at, is_at_rest, strong_cluster
 from tests.node.cluster import BUCKET, run
 
 
@@ -21,7 +21,7 @@ from tests.node.cluster import BUCKET, run
 )
 def test_an_invalid_message_is_refused_without_side_effects(message, reason):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             replies = []
             bucket_at(cluster, "n1").sessions.begin("n2", replies.append).send(message)
             await cluster.wait_until(lambda: bool(replies))
@@ -34,7 +34,7 @@ def test_an_invalid_message_is_refused_without_side_effects(message, reason):
 
 def test_a_broken_link_ends_the_open_sessions():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             replies, sessions = [], bucket_at(cluster, "n1").sessions
             sessions.begin("n2", replies.append).send(Poll(BUCKET, [0]))
             await cluster.wait_until(lambda: bool(replies))

@@ -10,15 +10,15 @@ from sadik.features.consistent import state_transfer
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.features.consistent.voting import INTACT, MIXED
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import run
@@ -42,7 +42,7 @@ def test_pages_of_any_size_end_in_the_same_records_under_concurrent_writes(
     rng = random.Random(page_records)
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await write_some(cluster, "n1", rng, 80)
             cluster.crash("n3")
             await write_some(cluster, "n1", rng, 80)
@@ -62,7 +62,7 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await cluster.isolate("n3")
             for number in range(20):
                 await until_served(cluster, "n1", "SET", f"{{t}}{number}", "v")
@@ -87,7 +87,7 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
 
 
 @pytest.mark.parametrize("held_bytes", [1 << 20, 0])
-def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkeypatch):
+def test_a_write_to_already_compared_records_reaches_the_copy(held_bytes, monkeypatch):
     """The leader changes or deletes every key between any two pages."""
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 4)
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
@@ -100,7 +100,7 @@ def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkey
         return send(session, message)
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, _, third = replicas_of(cluster, b"t")
             await cluster.isolate(third)
             for key in keys:
@@ -124,9 +124,9 @@ def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkey
     run(scenario())
 
 
-def test_a_key_that_only_a_deposed_owner_has_is_removed():
+def test_a_key_that_only_a_deposed_leader_has_is_removed():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             cluster.cut(leader)
             assert UNKNOWN in await call(cluster, leader, "SET", "k", "unconfirmed")

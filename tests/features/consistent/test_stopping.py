@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from tests.features.consistent.stories import UNKNOWN, call, exact_cluster, replicas_of
+from tests.features.consistent.harness import UNKNOWN, call, replicas_of, strong_cluster
 from tests.node.cluster import run
 
 COMMANDS = ("INCR {k}a", "INCRBYFLOAT {k}b 1", "RPUSH {k}c x")
@@ -37,7 +37,7 @@ async def replies_during_a_stop(cluster, stopping, commands):
 @pytest.mark.parametrize("age_s", [0, 3])
 def test_no_request_fails_when_the_leader_stops(nodes, n, stops, age_s):
     async def scenario():
-        async with exact_cluster(nodes, n=n) as cluster:
+        async with strong_cluster(nodes, n=n) as cluster:
             await cluster.pass_s(age_s)
             replies = await replies_during_a_stop(cluster, replicas_of(cluster, b"k")[:stops], COMMANDS)
             for command_replies in replies.values():
@@ -50,7 +50,7 @@ def test_no_request_fails_when_the_leader_stops(nodes, n, stops, age_s):
 
 def test_no_outcome_is_unknown_when_the_only_replica_stops():
     async def scenario():
-        async with exact_cluster(3, n=1) as cluster:
+        async with strong_cluster(3, n=1) as cluster:
             replies = await replies_during_a_stop(cluster, replicas_of(cluster, b"k"), COMMANDS)
             for command_replies in replies.values():
                 assert command_replies[-1].endswith(b"nothing was done\r\n")

@@ -8,16 +8,16 @@ import pytest
 
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     at_rest,
     call,
     change_layout,
     counting,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     records_at,
     replicas_of,
+    strong_cluster,
     term_of,
     until_served,
 )
@@ -26,8 +26,8 @@ from tests.node.cluster import BUCKET, run
 
 def test_a_write_or_read_takes_one_round_trip_at_the_leader():
     async def scenario():
-        async with exact_cluster(3) as cluster:
-            (leader,) = owners_of(cluster, b"k")
+        async with strong_cluster(3) as cluster:
+            (leader,) = leaders_of(cluster, b"k")
             cluster.delay = lambda: 0.02
             for words in (
                 "SET k 1",
@@ -47,7 +47,7 @@ def test_a_write_or_read_takes_one_round_trip_at_the_leader():
 
 def test_a_write_that_only_the_old_leader_has_is_rolled_back():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             await call(cluster, leader, "SET", "k", "confirmed")
             cluster.cut(leader)
@@ -65,14 +65,14 @@ def test_a_write_that_only_the_old_leader_has_is_rolled_back():
 
 def test_the_first_replica_gets_its_partitions_back_without_an_error():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             first, *others = replicas_of(cluster, b"k")
             cluster.crash(first)
             await until_served(cluster, others[0], "GET", "k")
             async with counting(cluster, others, [b"k"]) as errors:
                 await cluster.restart(first)
                 await at_rest(cluster)
-            assert (owners_of(cluster, b"k"), errors) == ([first], [])
+            assert (leaders_of(cluster, b"k"), errors) == ([first], [])
 
     run(scenario())
 
@@ -82,7 +82,7 @@ def test_partitions_move_with_the_layout_and_no_client_sees_an_error(n):
     keys = [b"key-%d" % number for number in range(12)]
 
     async def scenario():
-        async with exact_cluster(5, n=n, spares=2) as cluster:
+        async with strong_cluster(5, n=n, spares=2) as cluster:
             async with counting(cluster, cluster.names, keys) as errors:
                 await change_layout(cluster, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
                 await at_rest(cluster, within_s=100, under_load=True)
@@ -94,7 +94,7 @@ def test_partitions_move_with_the_layout_and_no_client_sees_an_error(n):
 
 def test_the_layout_waits_until_the_new_replicas_are_the_voters():
     async def scenario():
-        async with exact_cluster(4, n=1, spares=3) as cluster:
+        async with strong_cluster(4, n=1, spares=3) as cluster:
             await call(cluster, "n1", "MSET", *range(100))
             await change_layout(cluster, ("join", "n2"), ("leave", "n1"))
             await cluster.wait_until(cluster.is_settled, within_s=100)
@@ -107,7 +107,7 @@ def test_the_layout_waits_until_the_new_replicas_are_the_voters():
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 1), (3, 5)])
 def test_the_number_of_replicas_changes(before, after):
     async def scenario():
-        async with exact_cluster(5, n=before) as cluster:
+        async with strong_cluster(5, n=before) as cluster:
             async with counting(cluster, cluster.names, [b"a", b"b"]) as errors:
                 await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
                 await cluster.pass_s(1)
@@ -122,7 +122,7 @@ def test_the_number_of_replicas_changes(before, after):
 
 def test_a_deleted_collection_stays_deleted_under_a_leader_whose_clock_is_behind():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             cluster.set_clocks(1)
             await call(cluster, leader, "SADD", "k", "old")
@@ -137,7 +137,7 @@ def test_a_deleted_collection_stays_deleted_under_a_leader_whose_clock_is_behind
 
 def test_exactly_one_client_gets_a_lock_during_a_network_partition():
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             for name in ("n1", "n2"):
                 await cluster.isolate(name, "n3", "n4", "n5")
             await cluster.pass_s(3)
@@ -152,10 +152,10 @@ def test_exactly_one_client_gets_a_lock_during_a_network_partition():
 
 def test_writes_that_come_during_a_slow_sync_share_the_next_round():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
-            (leader,), term = owners_of(cluster, b"k"), term_of(cluster, b"k")
-            for life in cluster.lives.values():
-                life.worker.delay_s = 0.3
+        async with strong_cluster(3, engine="log") as cluster:
+            (leader,), term = leaders_of(cluster, b"k"), term_of(cluster, b"k")
+            for instance in cluster.running.values():
+                instance.worker.delay_s = 0.3
             await call(cluster, leader, "SET", "k", 0)
             before, writes = term._sent_round, []
             for _ in range(10):
@@ -169,7 +169,7 @@ def test_writes_that_come_during_a_slow_sync_share_the_next_round():
 
 def test_a_request_that_shares_the_last_round_of_a_term_is_answered_once():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await at_rest(cluster)
             term, answers = term_of(cluster, b"k"), []
             term.retire()
@@ -182,7 +182,7 @@ def test_a_request_that_shares_the_last_round_of_a_term_is_answered_once():
 
 def test_a_request_after_the_last_round_of_a_term_waits_for_its_own_round():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await at_rest(cluster)
             cluster.delay = lambda: 0.02
             term, answers = term_of(cluster, b"k"), []

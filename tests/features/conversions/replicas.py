@@ -25,8 +25,8 @@ from tests.network import pass_ms
 from tests.node.cluster import FaultyMemory, payloads
 from tests.node.store import BUCKET, put, store_of
 
-STAMP = 5
-PLAIN, EXACT = BucketProperties(), BucketProperties(consistent=True)
+TIMESTAMP = 5
+PLAIN, STRONG = BucketProperties(), BucketProperties(consistent=True)
 TOGETHER = BucketProperties(together=True, partition=1)
 
 
@@ -50,10 +50,10 @@ class Replica:
 
     def hear(self, phase, target=PLAIN):
         self.store.buckets.convert(
-            BUCKET, Conversion(STAMP, phase, 0, "n", False, msgspec.json.encode(target), 1)
+            BUCKET, Conversion(TIMESTAMP, phase, 0, "n", False, msgspec.json.encode(target), 1)
         )
 
-    def ask(self, order, timestamp=STAMP):
+    def ask(self, order, timestamp=TIMESTAMP):
         if isinstance(order, Action):
             order = Step(order, self.view.layout.mark, stamp=77)
         return self.participant.endpoint.call(self.node, ConvertRequest(BUCKET, timestamp, order))

@@ -43,9 +43,16 @@ class Members:
 
     def __init__(self, *, has_records=True):
         self.has_records, self.has_hints, self.is_stopped = has_records, False, False
-        self.events, self.hooks, self.steps, self.timeouts, self.told, self.changed = [], {}, {}, {}, [], []
+        self.events, self.hooks, self.steps, self.timeouts, self.recipients, self.changed = (
+            [],
+            {},
+            {},
+            {},
+            [],
+            [],
+        )
         self.present, self.up, self.copy_replies = {*NODES}, {*NODES[1:]}, []
-        self.rooms = dict.fromkeys(NODES, NodeCapacity("log", 0, 0, None))
+        self.capacities = dict.fromkeys(NODES, NodeCapacity("log", 0, 0, None))
         primaries = np.array([[0, 1, 2], [1, 2, 3], [2, 3, 0], [3, 0, 1]])
         self.view = SimpleNamespace(
             me=0,
@@ -103,7 +110,7 @@ class Members:
     def _states(self, nodes):
         return {
             node: PauseReply(
-                b"", 1, self.has_records, self.has_hints, Usage(self.rooms[node], Amount(300, 300))
+                b"", 1, self.has_records, self.has_hints, Usage(self.capacities[node], Amount(300, 300))
             )
             for node in sorted(nodes)
         }
@@ -121,7 +128,7 @@ class Members:
         return self._states(nodes)
 
     async def sync_metadata(self, name, nodes):
-        self.told = sorted(nodes)
+        self.recipients = sorted(nodes)
         await self._log(self.phase if self.bucket.conversion else "release")
         return self._states(nodes)
 

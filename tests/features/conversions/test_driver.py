@@ -29,7 +29,7 @@ async def test_a_bucket_with_records_is_copied_and_switched(target, trace, flush
     members = Members()
     members.buckets.truncate(BUCKET, 9)
     await members.convert(target)
-    assert (members.trace, members.told) == (trace, [*NODES])
+    assert (members.trace, members.recipients) == (trace, [*NODES])
     assert (members.bucket.generation, members.bucket.flushed_at) == (1, flushed_at)
     assert (members.steps["PREPARE"].flushed_at, members.steps["PREPARE"].stamp) == (9, len(NODES) - 1)
     assert [step for step, limit in members.timeouts.items() if limit] == ["SEAL", "FINISH", "PREPARE"]
@@ -156,7 +156,7 @@ async def test_a_copy_needs_a_settled_layout():
 @in_virtual_time
 async def test_the_new_replicas_need_capacity_for_the_copy(partition, memory_bytes, fits):
     members = Members()
-    members.rooms["n4"] = NodeCapacity("log", 0, memory_bytes, None)
+    members.capacities["n4"] = NodeCapacity("log", 0, memory_bytes, None)
     with nullcontext() if fits else pytest.raises(LimitReached, match="node n4 would need"):
         await members.convert(
             TAGS if partition is None else BucketProperties(together=True, partition=partition)
@@ -342,7 +342,7 @@ async def test_an_abandoned_conversion_is_ended_only_by_a_node_that_may_decide(
     for _ in range(3):
         await members.tick()
     assert (members.trace, members.phase) == (trace, after)
-    assert {*members.told} <= {"n1", *members.up}
+    assert {*members.recipients} <= {"n1", *members.up}
 
 
 @in_virtual_time

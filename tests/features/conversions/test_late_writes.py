@@ -36,7 +36,7 @@ async def convert(cluster, **properties):
 
 
 async def bring_back(cluster):
-    if "n1" not in cluster.lives:
+    if "n1" not in cluster.running:
         await cluster.restart("n1", agreed=False)
     await cluster.heal()
     await cluster.pass_s(5)
@@ -143,7 +143,7 @@ def test_late_writes_to_a_strongly_consistent_bucket_are_kept_in_a_separate_buck
             assert {await ask(cluster, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
             (late,), node = late_buckets(cluster), cluster.node("n2")
             for key in KEYS:
-                assert [cluster.values(name, key, late) for name in cluster.lives].count([b"late"]) == 3
+                assert [cluster.values(name, key, late) for name in cluster.running].count([b"late"]) == 3
             ((_, _, advice),) = conversion_findings(node, {})
             assert late.decode() in advice
             assert await node.bucket_changes.remove(late)
@@ -175,7 +175,7 @@ def test_the_bucket_for_late_writes_inherits_n_from_the_original_bucket(n):
             # A hint that arrives before the gossip creates the bucket with default properties.
             cluster.node("n2").buckets.for_merge(late)
             await cluster.pass_s(5)
-            assert {cluster.node(name).buckets.get(late).n for name in cluster.lives} == {n}
+            assert {cluster.node(name).buckets.get(late).n for name in cluster.running} == {n}
 
     run(scenario())
 

@@ -13,7 +13,7 @@ from sadik.node.buckets.bucket import ConversionPhase
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
 from sadik.node.ranges import LAST_DIGEST
-from tests.features.conversions.replicas import EXACT, PLAIN, STAMP, converting, keys, steps
+from tests.features.conversions.replicas import PLAIN, STRONG, TIMESTAMP, converting, keys, steps
 from tests.network import in_virtual_time
 from tests.node.store import BUCKET
 
@@ -29,7 +29,7 @@ def records_of(replica, **options):
     return Records(packets.join_sets([page_of(replica, 1)], EXCHANGE), **options)
 
 
-@pytest.mark.parametrize(("target", "preparation"), [(PLAIN, []), (EXACT, [("exact", STAMP, 77)])])
+@pytest.mark.parametrize(("target", "preparation"), [(PLAIN, []), (STRONG, [("exact", TIMESTAMP, 77)])])
 @in_virtual_time
 async def test_the_copy_is_synced_when_staged_caught_up_and_prepared(target, preparation):
     async with converting(target=target) as (first, *_):
@@ -63,9 +63,9 @@ async def test_only_the_current_conversion_is_staged_and_only_once():
         unaware.bucket.conversion = None
         for replica in (staged, cancelled, unaware, behind):
             with pytest.raises(Unavailable, match="cancelled the conversion"):
-                await replica.ask(Action.STAGE, STAMP + (replica is behind))
+                await replica.ask(Action.STAGE, TIMESTAMP + (replica is behind))
             with pytest.raises(Unavailable, match="has restarted"):
-                await replica.ask(Action.PREPARE, STAMP + 1)
+                await replica.ask(Action.PREPARE, TIMESTAMP + 1)
 
 
 @in_virtual_time
@@ -95,7 +95,7 @@ async def test_a_cancellation_or_a_shutdown_unregisters_the_change_listener():
         assert [replica.store.changes.has_listeners for replica in (first, second)] == [False, False]
 
 
-@pytest.mark.parametrize("source", [PLAIN, EXACT])
+@pytest.mark.parametrize("source", [PLAIN, STRONG])
 @pytest.mark.parametrize("lack", ["is_current", "has_all_writes", None])
 @in_virtual_time
 async def test_the_sender_of_a_strongly_consistent_bucket_must_have_all_writes(source, lack):
@@ -104,7 +104,7 @@ async def test_the_sender_of_a_strongly_consistent_bucket_must_have_all_writes(s
             setattr(first, lack, False)
         with (
             pytest.raises(Unavailable, match="is missing writes")
-            if lack and source is EXACT
+            if lack and source is STRONG
             else nullcontext()
         ):
             await steps([first], "STAGE FINISH")
@@ -141,14 +141,14 @@ async def test_a_check_names_the_first_differing_record_and_a_full_node_takes_on
         assert (await first.ask(check)).differing == 1
 
 
-@pytest.mark.parametrize("source", [PLAIN, EXACT])
-@pytest.mark.parametrize("target", [PLAIN, EXACT])
+@pytest.mark.parametrize("source", [PLAIN, STRONG])
+@pytest.mark.parametrize("target", [PLAIN, STRONG])
 @in_virtual_time
 async def test_a_record_from_the_future_cannot_become_eventually_consistent(source, target):
     async with converting(source, target) as (first, second, *_):
         await first.ask(Action.STAGE)
         second.store.clock.pass_ms(3_600_000)
-        is_refused = (source, target) == (EXACT, PLAIN)
+        is_refused = (source, target) == (STRONG, PLAIN)
         with pytest.raises(InvalidRequest, match="in the future") if is_refused else nullcontext():
             await first.ask(records_of(second))
 

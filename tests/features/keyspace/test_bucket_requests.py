@@ -13,7 +13,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.roots import merkle_roots
 from tests.api.resp_node import OK, bulk, command
-from tests.features.keyspace.stories import before_order, write_keys
+from tests.features.keyspace.scenarios import before_flush_order, write_keys
 from tests.node.cluster import GET, Cluster, Request, run
 
 KEY = b"k"
@@ -78,8 +78,8 @@ def test_flushdb_reaches_nodes_whose_clocks_are_behind_and_ahead() -> None:
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            cluster.lives["n2"].clock.offset_ms = -200
-            cluster.lives["n3"].clock.offset_ms = 200
+            cluster.running["n2"].clock.offset_ms = -200
+            cluster.running["n3"].clock.offset_ms = 200
             for name in cluster.names:
                 assert (await cluster.set(name, name.encode(), b"v")).ok
             for flusher in cluster.names:
@@ -101,7 +101,7 @@ def test_a_flush_through_a_node_whose_clock_is_an_hour_ahead_is_refused() -> Non
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             assert (await cluster.set("n2", KEY, b"v")).ok
-            cluster.lives["n1"].clock.offset_ms = 3_600_000
+            cluster.running["n1"].clock.offset_ms = 3_600_000
             with pytest.raises(
                 Unavailable, match=r"clocks of node n1 and node n2 .*nothing was done"
             ) as caught:
@@ -215,7 +215,7 @@ def test_a_write_with_a_context_from_after_a_flush_survives_that_flush() -> None
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            cluster.lives["n3"].clock.offset_ms = -300
+            cluster.running["n3"].clock.offset_ms = -300
             assert (await cluster.set("n1", KEY, b"flushed")).ok
             await cluster.isolate("n3")
             await cluster.node("n1").bucket_changes.flush([b"0"])
@@ -270,7 +270,7 @@ def test_a_failed_flush_reports_whether_it_may_have_been_applied() -> None:
             await cluster.settle()
             assert (await cluster.get("n3", keys[0])).value == b"v"
             # n3 answers the first request, and is then cut off.
-            before_order(cluster, "n1", lambda: cluster.cut("n3"))
+            before_flush_order(cluster, "n1", lambda: cluster.cut("n3"))
             assert (await flush()).maybe_applied
             await cluster.heal()
             await cluster.wait_until(lambda: cluster.node("n3").buckets.get(b"0").flushed_at > 0)
@@ -314,7 +314,7 @@ def test_bucket_properties_set_on_one_node_apply_on_all() -> None:
                 return cluster.node(name).buckets.properties(b"wide") == properties
 
             await cluster.wait_until(
-                lambda: all(has_properties(name) for name in cluster.lives), within_s=1.0
+                lambda: all(has_properties(name) for name in cluster.running), within_s=1.0
             )
             await cluster.restart("n5")
             await cluster.wait_until(lambda: has_properties("n5"), within_s=1.0)
@@ -456,7 +456,7 @@ def test_a_flush_is_acknowledged_only_after_the_local_fsync() -> None:
         async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             assert (await cluster.set("n1", KEY, b"v")).ok
             await cluster.pass_s(0.1)
-            cluster.lives["n1"].worker.delay_s = 0.2
+            cluster.running["n1"].worker.delay_s = 0.2
             began_s = cluster.loop.time()
             assert await cluster.connect("n1").call(b"FLUSHDB") == OK
             assert cluster.loop.time() - began_s >= 0.2

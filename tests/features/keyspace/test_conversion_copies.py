@@ -9,7 +9,7 @@ import pytest
 from sadik.features.conversions.sender import CopySender
 from sadik.node.data import pages
 from tests.commands.nodes import Error, Nodes, serving
-from tests.features.keyspace.stories import begin_slowly, contents, filled, set_properties
+from tests.features.keyspace.scenarios import begin_slowly, contents, filled, set_properties
 from tests.node.cluster import BUCKET, run
 
 

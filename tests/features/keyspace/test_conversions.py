@@ -13,7 +13,7 @@ from sadik.errors import SadikError
 from sadik.node.buckets.bucket import ConversionPhase, spare_of
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.commands.nodes import OK, Error, serving
-from tests.features.keyspace.stories import (
+from tests.features.keyspace.scenarios import (
     contents,
     filled,
     phase_at,
@@ -24,8 +24,8 @@ from tests.node.cluster import BUCKET, run
 
 
 def is_conversion_over(nodes):
-    spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
-    is_paused = any(nodes.node(name).buckets.converting for name in nodes.lives)
+    spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.running]
+    is_paused = any(nodes.node(name).buckets.converting for name in nodes.running)
     return not is_paused and all(spare.is_removed or not spare.stored for spare in spares)
 
 

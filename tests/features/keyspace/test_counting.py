@@ -17,12 +17,14 @@ async def fill(nodes, bucket, keys=KEYS, **properties):
     await nodes.pass_s(0.5)
     replies = await nodes.answer(nodes.submit("n1", [(SET, key, b"v") for key in keys], bucket=bucket))
     assert all(reply.ok for reply in replies)
-    await nodes.wait_until(lambda: all(life.node.rebalancing.is_over() for life in nodes.lives.values()))
+    await nodes.wait_until(
+        lambda: all(instance.node.rebalancing.is_over() for instance in nodes.running.values())
+    )
     await nodes.pass_s(0.1)
 
 
 async def counts(nodes, bucket):
-    return {await life.node.keyspace.count(bucket) for life in nodes.lives.values()}
+    return {await instance.node.keyspace.count(bucket) for instance in nodes.running.values()}
 
 
 def test_a_lost_site_fails_only_the_count_of_its_own_buckets_and_needs_no_listing():
@@ -31,8 +33,8 @@ def test_a_lost_site_fails_only_the_count_of_its_own_buckets_and_needs_no_listin
             for copies in ("a=1", "a=2", "a=1,b=1,c=1", "c=2"):
                 await fill(nodes, copies.encode(), n=copies)
             await nodes.kill("n3", "n6")
-            for life in nodes.lives.values():
-                life.node.listing.page_at = None
+            for instance in nodes.running.values():
+                instance.node.listing.page_at = None
             for bucket in (b"a=1", b"a=2", b"a=1,b=1,c=1"):
                 assert await counts(nodes, bucket) == {len(KEYS)}
             with pytest.raises(Unavailable, match="no replica of partition 0"):

@@ -10,7 +10,7 @@ from sadik.errors import QuorumMissed, Unavailable
 from sadik.features.collections import revival
 from sadik.node.buckets.registry import BucketProperties
 from tests.commands.nodes import BUCKETS, OK, done, serving, slow_link
-from tests.features.keyspace.stories import before_order, set_properties
+from tests.features.keyspace.scenarios import before_flush_order, set_properties
 from tests.node.cluster import BUCKET, Cluster, run
 
 
@@ -52,7 +52,7 @@ def test_a_flush_whose_node_is_cut_off_midway_is_not_applied_after_the_heal():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("INCR", "id")
-            before_order(nodes, "n3", lambda: nodes.cut("n3"))
+            before_flush_order(nodes, "n3", lambda: nodes.cut("n3"))
             assert "may have been applied" in (await nodes.caller("n3")("FLUSHDB")).text
             await nodes.pass_s(1)
             assert await caller("INCR", "id") == 2
@@ -161,8 +161,8 @@ def test_a_flush_after_a_restart_hides_elements_that_are_ahead_of_the_clock():
     async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.caller("n1")("HSET", "hash", "old", 1)
-            for life in nodes.lives.values():
-                life.clock.offset_ms += 450
+            for instance in nodes.running.values():
+                instance.clock.offset_ms += 450
             await nodes.caller("n1")("HSET", "hash", "ahead", 1)
             await nodes.pass_s(0.01)
             for name in nodes.names:
@@ -184,7 +184,7 @@ def test_a_failed_flush_releases_the_nodes_behind_a_relay():
             def fail():
                 raise Unavailable("a test")
 
-            before_order(nodes, "n1", fail)
+            before_flush_order(nodes, "n1", fail)
             with pytest.raises(Unavailable, match="a test"):
                 await nodes.node("n1").bucket_changes.flush([BUCKET])
             await nodes.pass_s(0.1)

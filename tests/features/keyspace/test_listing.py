@@ -16,7 +16,7 @@ from sadik.node.keyspace.listing import BucketPage
 from sadik.node.keyspace.messages import ScanReply, ScanRequest
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK
-from tests.features.keyspace.stories import write_keys
+from tests.features.keyspace.scenarios import write_keys
 from tests.node.cluster import SET, Cluster, run
 
 

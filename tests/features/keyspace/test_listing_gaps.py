@@ -15,7 +15,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.buckets.bucket import ConversionPhase
 from sadik.sim.runtime.files import SimFiles
 from tests.commands.nodes import Error, serving
-from tests.features.keyspace.stories import set_properties, wait_for_phase
+from tests.features.keyspace.scenarios import set_properties, wait_for_phase
 from tests.node.cluster import BUCKET, run
 
 KEYS = sorted(f"k{number}" for number in range(40))
@@ -27,7 +27,7 @@ async def write(caller):
 
 def lines_at(nodes, name):
     server = nodes.server(name)
-    clock = nodes.lives[name].clock
+    clock = nodes.running[name].clock
     return Lines(
         server.node.buckets,
         server.node.listing,

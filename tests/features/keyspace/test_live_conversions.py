@@ -16,7 +16,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data.items import digest_of_name
 from sadik.node.ranges import LAST_DIGEST
 from tests.commands.nodes import OK, Error, done, serving
-from tests.features.keyspace.stories import begin_slowly, contents, filled, set_properties, wait_for_phase
+from tests.features.keyspace.scenarios import begin_slowly, contents, filled, set_properties, wait_for_phase
 from tests.node.cluster import BUCKET, run
 
 CHANGES = [

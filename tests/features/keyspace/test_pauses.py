@@ -26,7 +26,7 @@ def three_sites():
 
 
 def paused(cluster):
-    return [name for name in cluster.lives if BUCKET in cluster.node(name).buckets.paused]
+    return [name for name in cluster.running if BUCKET in cluster.node(name).buckets.paused]
 
 
 @in_virtual_time

@@ -88,7 +88,7 @@ def test_a_node_cannot_leave_while_it_stores_hints_for_others() -> None:
             await cluster.kill(absent)
             assert (await cluster.set(cluster.preference(b"k")[0], b"k", b"v")).ok
             await cluster.wait_until(lambda: cluster.hints(fallback) == {absent: 1})
-            operator_node = next(name for name in cluster.lives if name != fallback)
+            operator_node = next(name for name in cluster.running if name != fallback)
             operator = cluster.node(operator_node).administration
             plan = await operator.stage({"action": "leave", "node": fallback})
             await operator.commit(plan["version"], force=False)

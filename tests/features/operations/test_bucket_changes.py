@@ -9,7 +9,7 @@ from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.operations import bucket_changes
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at
+from tests.features.consistent.harness import at_rest, call, records_at, strong_cluster
 from tests.node.cluster import BUCKET, Cluster, run
 
 STRONG = BucketProperties(consistent=True)
@@ -66,7 +66,7 @@ def test_all_nodes_must_be_up_for_a_copy():
 )
 def test_properties_that_conflict_with_strong_consistency_are_refused(change, refusal):
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             with pytest.raises(InvalidRequest, match=refusal):
                 await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(**change))
 
@@ -75,7 +75,7 @@ def test_properties_that_conflict_with_strong_consistency_are_refused(change, re
 
 def test_strong_consistency_survives_other_changes_and_newer_conflicting_gossip():
     async def scenario():
-        async with exact_cluster(3) as cluster, Cluster(1) as other:
+        async with strong_cluster(3) as cluster, Cluster(1) as other:
             await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=60_000))
             await cluster.pass_s(1)
             assert await call(cluster, "n2", "SET", "k", "v") == OK
@@ -93,7 +93,7 @@ def test_the_number_of_strongly_consistent_buckets_is_limited(monkeypatch):
     monkeypatch.setattr(bucket_changes, "BUCKETS_MAX", 1)
 
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             with pytest.raises(LimitReached, match="strongly consistent buckets: the limit is 1"):
                 await cluster.node("n1").bucket_changes.set_properties(b"second", STRONG)
 

@@ -18,7 +18,7 @@ from sadik.node.buckets.merging import timestamp_of
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.login_parts import logins
 from tests.api.resp_node import OK
-from tests.features.consistent.stories import call
+from tests.features.consistent.harness import call
 from tests.node.cluster import BUCKET, Cluster, run
 
 EVENTS = "notify-keyspace-events"
@@ -50,7 +50,7 @@ def stop_gossip(cluster):
         cluster.node(name).members._begin_round = lambda: None
 
 
-def test_each_change_is_at_all_nodes_when_it_returns():
+def test_each_change_has_reached_all_nodes_when_it_returns():
     async def scenario():
         async with Cluster(6) as cluster:
             stop_gossip(cluster)

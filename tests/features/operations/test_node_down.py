@@ -33,7 +33,7 @@ def test_an_empty_bucket_is_converted_and_later_removed_while_a_node_is_down(cou
             changes, client = cluster.node("n2").bucket_changes, cluster.connect("n3")
             await changes.set_properties(BUCKET, BucketProperties(**{kind: True}))
             assert {await client.call(b"SET", key, key) for key in KEYS} == {b"+OK\r\n"}
-            assert all(life.node.anti_entropy.is_complete for life in cluster.lives.values())
+            assert all(instance.node.anti_entropy.is_complete for instance in cluster.running.values())
             await cluster.restart("n1")
             await cluster.pass_s(15)
             cluster.crash("n3")
@@ -68,7 +68,9 @@ def test_a_conversion_is_refused_at_once_if_the_absent_node_may_matter(reason):
             with pytest.raises(Unavailable, match=f"{advice}.*nothing was done"):
                 await node.bucket_changes.set_properties(BUCKET, BucketProperties(together=True))
             assert node.clock.wall_ms() - began_ms < 100
-            assert not any(life.node.buckets.paused for name, life in cluster.lives.items() if name != "n1")
+            assert not any(
+                instance.node.buckets.paused for name, instance in cluster.running.items() if name != "n1"
+            )
 
     run(scenario())
 

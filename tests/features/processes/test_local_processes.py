@@ -9,7 +9,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.processes.local_processes import ProcessRequest
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketProperties
-from tests.features.processes.stories import KEYS, arrange, fill, held, values
+from tests.features.processes.scenarios import KEYS, arrange, fill, held, values
 from tests.node.cluster import Cluster, run
 
 
@@ -20,7 +20,7 @@ def test_process_commands_reach_only_the_other_processes_of_the_same_node() -> N
     async def scenario() -> None:
         async with Cluster(2) as cluster:
             await arrange(cluster, n1=3)
-            for name in cluster.lives:
+            for name in cluster.running:
                 cluster.node(name).administration.processes.serve(
                     "add", lambda number, name=name: f"{name}+{number}"
                 )
@@ -90,11 +90,11 @@ def test_all_processes_learn_of_a_change_without_a_gossip_round() -> None:
     async def scenario() -> None:
         async with Cluster(1) as cluster:
             await arrange(cluster, n1=6)
-            for life in cluster.lives.values():
-                life.node.members._begin_round = lambda: None
+            for instance in cluster.running.values():
+                instance.node.members._begin_round = lambda: None
             await cluster.pass_s(20)
             cluster.node("n1~2").buckets.set_properties(b"new", BucketProperties(n=1))
             await cluster.pass_s(0.1)
-            assert {cluster.node(name).buckets.get(b"new").properties.n for name in cluster.lives} == {1}
+            assert {cluster.node(name).buckets.get(b"new").properties.n for name in cluster.running} == {1}
 
     run(scenario())

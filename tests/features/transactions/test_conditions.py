@@ -11,7 +11,7 @@ from sadik.errors import Misrouted
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import ANY, Condition
 from sadik.node.quorums.options import RequestOptions
-from tests.features.consistent.stories import call, exact_cluster, replicas_of
+from tests.features.consistent.harness import call, replicas_of, strong_cluster
 from tests.node.cluster import Cluster, run
 
 
@@ -48,7 +48,7 @@ async def context_of(cluster, name, key="k"):
 
 def test_the_only_option_is_enforced_through_every_node():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             for name in cluster.names:
 
                 async def is_applied(command, context, only, name=name):
@@ -81,7 +81,7 @@ def test_the_only_option_is_enforced_through_every_node():
 
 def test_invalid_conditions_write_nothing():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SADD", "set", "a")
             for name in cluster.names:
                 for words, start in (
@@ -113,7 +113,7 @@ def test_a_stale_replica_does_not_make_a_condition_fail(words, has_noticed):
     """The connection asks for fast reads, and the majority may have deleted the key."""
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             await call(cluster, leader, "SET", "k", "v")
             client = cluster.connect(leader)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.features.collections.remote_copies import RemoteCopies
 from sadik.node.quorums.options import DEFAULT
-from tests.commands.messages import spoil
+from tests.commands.messages import corrupt_record
 from tests.node.cluster import Cluster, run
 
 
@@ -27,7 +27,7 @@ def test_short_long_missing_repeated_and_unreadable_keys():
                     (record.digest, record.name, record.encoded, record.readable) for record in key_records
                 ]
 
-            spoil(cluster, "n1", records(False)[8][0])
+            corrupt_record(cluster, "n1", records(False)[8][0])
             assert records(True) == records(False)
             assert [index for index, record in enumerate(records(True)) if not record[3]] == [8]
 

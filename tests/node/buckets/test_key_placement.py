@@ -21,14 +21,14 @@ def has_slots(cluster: Cluster, bucket: bytes) -> bool:
     """Whether all nodes place keys by their slots. A node that differs from the others fails the test."""
     (found,) = {
         all(
-            cluster.commit_group(life.node.identity.node_id, key, bucket) == digest.key_slot(key) >> 10
+            cluster.commit_group(instance.node.identity.node_id, key, bucket) == digest.key_slot(key) >> 10
             for key in KEYS
         )
-        for life in cluster.lives.values()
+        for instance in cluster.running.values()
     }
-    assert {bool(life.node.buckets.get(bucket).properties.slots) for life in cluster.lives.values()} == {
-        found
-    }
+    assert {
+        bool(instance.node.buckets.get(bucket).properties.slots) for instance in cluster.running.values()
+    } == {found}
     return found
 
 

@@ -45,7 +45,7 @@ async def change(nodes: Nodes, **changes: object) -> Any:
     """Change database 0 and wait until all nodes know. Return the properties, or the error."""
     reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", json.dumps(changes))
     await nodes.wait_until(
-        lambda: len({life.node.buckets.get(b"0").properties for life in nodes.lives.values()}) == 1,
+        lambda: len({instance.node.buckets.get(b"0").properties for instance in nodes.running.values()}) == 1,
         "all know",
     )
     return reply if isinstance(reply, Error) else json.loads(reply)

@@ -20,14 +20,14 @@ from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import bulk, command
 from tests.clocks import HandClock
 from tests.node.cluster import BUCKET, GET, Cluster, payloads, run
-from tests.node.store import SET, flight_of
+from tests.node.store import SET, pending_batch_of
 
 KEYS = [b"key-%d" % number for number in range(500)]
 
 
 async def single_replica_keys(cluster: Cluster) -> tuple[bytes, bytes, bytes]:
     """Set N=1 and kill n2. Return a key of n2 whose fallback is n1, a key of n1, and a key of n3."""
-    for name in cluster.lives:
+    for name in cluster.running:
         cluster.node(name).buckets.set_properties(BUCKET, BucketProperties(n=1))
     order = {key: cluster.preference(key) for key in KEYS}
     await cluster.kill("n2")
@@ -115,7 +115,9 @@ def test_write_over_a_hint_from_the_future_advances_the_clock() -> None:
     async def scenario() -> None:
         async with Cluster(4, partitions=64) as cluster:
             fallback_key, own, _ = await single_replica_keys(cluster)
-            ahead = versions.event(b"", (), 7, cluster.lives["n1"].clock.wall_ms() + 300 << 16, payload=b"v")
+            ahead = versions.event(
+                b"", (), 7, cluster.running["n1"].clock.wall_ms() + 300 << 16, payload=b"v"
+            )
             item = cluster.digest(fallback_key), digest.address_name(BUCKET, fallback_key), ahead
             cluster.node("n1").hints.add_sets(NodeId("n2"), [item])
             assert (await cluster.set("n1", fallback_key, b"first")).ok
@@ -165,7 +167,7 @@ def kept(store: HintStore) -> list[Hint]:
 def test_hint_is_key_only_on_a_primary_and_has_the_set_on_a_fallback(is_fallback: bool) -> None:
     """A primary has the version set in its own data, and a fallback does not."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1 << 20, age_ms=1 << 30), CounterChild()
-    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending = pending_batch_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     pending.is_fallback = is_fallback
     writes = MissedWrites(store, lost)
     writes.store_hints(pending, OWNER, b"")
@@ -182,7 +184,7 @@ def test_hint_is_key_only_on_a_primary_and_has_the_set_on_a_fallback(is_fallback
 def test_full_store_does_not_fail_the_batch(is_fallback: bool, caplog: pytest.LogCaptureFixture) -> None:
     """The client already has its answer. Anti-entropy finds the missing write later."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1, age_ms=1 << 30), CounterChild()
-    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending = pending_batch_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     pending.is_fallback = is_fallback
     MissedWrites(store, lost).store_hints(pending, OWNER, INDEX)
     assert lost.value == 2

@@ -12,7 +12,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets
 from sadik.node.coordinator.forwards import ForwardService
 from tests.node.coordinator.scripted_peers import LAYOUT, THREE_SITES, Scripted
-from tests.node.store import SET, flight_of
+from tests.node.store import SET, pending_batch_of
 
 FIRST = bytes(4)
 
@@ -25,7 +25,7 @@ class Coordinator(Scripted):
 
     def write(self, layouts_ahead=0):
         return packets.encode_operations(
-            flight_of((SET, b"k")).batch, FIRST, 1000, self.batches.layout_mark + layouts_ahead
+            pending_batch_of((SET, b"k")).batch, FIRST, 1000, self.batches.layout_mark + layouts_ahead
         )
 
     def receive(self, **payloads):
@@ -34,7 +34,7 @@ class Coordinator(Scripted):
         )
 
     def statuses(self):
-        batch, found = flight_of((SET, b"k")).batch, {}
+        batch, found = pending_batch_of((SET, b"k")).batch, {}
         for sender, kind, _, payload in self.peers.sent:
             if kind == Kind.FORWARD | REPLY:
                 packets.take_answers(batch, FIRST, payload)

@@ -92,7 +92,7 @@ def test_write_forwarded_to_a_node_that_dies_has_an_unknown_outcome_and_is_not_r
             assert read.refused
             assert "nothing was read" in str(read.error)
             await cluster.pass_s(1.0)
-            assert not any(cluster.holds(name, KEY) or cluster.kept(name, KEY) for name in cluster.lives)
+            assert not any(cluster.holds(name, KEY) or cluster.kept(name, KEY) for name in cluster.running)
             # Later writes go to the next primary.
             assert (await cluster.set(entry, KEY, b"w")).ok
 
@@ -177,8 +177,8 @@ def test_the_rest_of_a_hedged_batch_gets_its_answer() -> None:
             entry = cluster.preference(KEY)[-1]
             for _ in range(20):
                 assert (await cluster.set(entry, KEY, b"v")).ok
-            for life in cluster.lives.values():
-                life.worker.delay_s = 0.4
+            for instance in cluster.running.values():
+                instance.worker.delay_s = 0.4
             request = cluster.submit(entry, [(GET, KEY, b""), (SET, KEY, b"w")], stops=[1, 2])
             await cluster.pass_s(0.2)
             assert [reply is None for reply in request.replies] == [False, True]
@@ -186,8 +186,8 @@ def test_the_rest_of_a_hedged_batch_gets_its_answer() -> None:
             assert again.status == columns.AGAIN
             assert write.ok
             assert cluster.node(entry).instruments.hedged.value == 1
-            for life in cluster.lives.values():
-                life.worker.delay_s = 0.0
+            for instance in cluster.running.values():
+                instance.worker.delay_s = 0.0
 
     run(scenario())
 
@@ -198,15 +198,15 @@ def test_forward_that_times_out_has_an_unknown_outcome() -> None:
     async def scenario() -> None:
         async with Cluster(5, engine="log", storage={"sync": "always"}) as cluster:
             first, *_, entry = cluster.preference(KEY)
-            cluster.lives[first].worker.delay_s = 3.0
+            cluster.running[first].worker.delay_s = 3.0
             for name in cluster.preference(KEY)[1:3]:
-                cluster.lives[name].worker.delay_s = 3.0
+                cluster.running[name].worker.delay_s = 3.0
             began_s = cluster.loop.time()
             reply = await cluster.set(entry, KEY, b"v", timeout_ms=300)
             assert reply.unknown
             assert cluster.loop.time() - began_s < 0.5
-            for life in cluster.lives.values():
-                life.worker.delay_s = 0.0
+            for instance in cluster.running.values():
+                instance.worker.delay_s = 0.0
 
     run(scenario())
 

@@ -134,7 +134,7 @@ async def test_corrupt_record_is_never_reported_as_missing():
 async def test_stop_finishes_requests_in_flight_and_fails_none_at_other_nodes():
     async with core_cluster(4) as cluster:
         cluster.delay = lambda: 0.002
-        other, node = last_node(cluster), cluster.lives.pop(cluster.preference(KEY)[0]).node
+        other, node = last_node(cluster), cluster.running.pop(cluster.preference(KEY)[0]).node
         put, stop = asyncio.create_task(node.put(KEY, b"0")), asyncio.create_task(node.stop())
         context = await put
         while not stop.done():

@@ -13,7 +13,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.quorum_tracker import encode_share
 from sadik.node.data.items import HINT, WRITE
 from tests.node.cluster import BUCKET, Cluster, run
-from tests.node.store import GET, SET, flight_of
+from tests.node.store import GET, SET, pending_batch_of
 
 INDEX = array("i", [1, 2]).tobytes()
 """Two operations of three."""
@@ -21,7 +21,7 @@ INDEX = array("i", [1, 2]).tobytes()
 
 def test_primary_and_fallback_get_the_sets() -> None:
     """A fallback also learns the hint's target, and stores the sets apart from its own."""
-    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending = pending_batch_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     for what, owner, wanted in ((quorum.WRITE, None, (WRITE, b"")), (quorum.HINT, "n3", (HINT, b"n3"))):
         payload = encode_share(pending, what, INDEX, owner and NodeId(owner), 0, 7)
         batch, stops, (reason,), (sender,) = packets.decode_sets([payload])
@@ -33,7 +33,7 @@ def test_primary_and_fallback_get_the_sets() -> None:
 
 
 def test_reader_gets_fingerprints_instead_of_values() -> None:
-    pending = flight_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
+    pending = pending_batch_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
     count, digests, fingerprints, _ = packets.decode_reads(
         [encode_share(pending, quorum.READ, INDEX, None, 0, 7)]
     )
@@ -45,7 +45,7 @@ def test_reader_gets_fingerprints_instead_of_values() -> None:
 @pytest.mark.parametrize(("left_ns", "timeout_ms"), [(5_000_000, 5), (-1, 1), (1, 1), (1 << 62, 0xFFFFFFFF)])
 def test_forward_carries_the_remaining_timeout(left_ns: int, timeout_ms: int) -> None:
     """The timeout is at least 1 ms, because the receiver must not take 0 for no timeout."""
-    pending = flight_of((SET, b"a"), (SET, b"b"), (GET, b"c"))
+    pending = pending_batch_of((SET, b"a"), (SET, b"b"), (GET, b"c"))
     pending.deadline_ns = 10 + left_ns
     found = packets.decode_operations([encode_share(pending, quorum.FORWARD, INDEX, None, 10, 7)])
     assert found[2:] == ([timeout_ms], [7])
@@ -59,7 +59,7 @@ def test_remote_reads_are_deferred_by_the_hedge_delay_of_the_slowest_local_reade
 
     async def scenario() -> None:
         async with Cluster(1) as cluster:
-            quorums, pending = cluster.node("n1").batches.quorums, flight_of((GET, b"a"))
+            quorums, pending = cluster.node("n1").batches.quorums, pending_batch_of((GET, b"a"))
             quorums._defer_spare_reads(pending, nodes, shares)
             assert pending.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):

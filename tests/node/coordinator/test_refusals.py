@@ -13,7 +13,7 @@ from sadik.node.coordinator.quorum_errors import set_refusal_errors
 from sadik.node.coordinator.refusals import leave_slow_path_buckets
 from sadik.node.coordinator.writes import encode_put
 from tests.node.cluster import GET, SET, Cluster, run
-from tests.node.store import flight_of
+from tests.node.store import pending_batch_of
 
 
 async def prepare(cluster: Cluster) -> None:
@@ -97,7 +97,7 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(position: int, error: 
         async with Cluster(4) as cluster:
             coordinator = cluster.node(cluster.preference(b"k")[position])
             coordinator.health.write_error = StorageFull("no room")
-            batch = flight_of((SET, b"k")).batch
+            batch = pending_batch_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
             set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health)
             assert isinstance(batch.errors[0], error)

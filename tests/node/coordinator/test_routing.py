@@ -23,10 +23,10 @@ def test_updates_of_a_key_go_to_its_first_primary_that_is_not_demoted() -> None:
 
             assert routes() == dict.fromkeys(cluster.names, first) | {first: None}
             assert holders() == dict.fromkeys((first, second, third)) | dict.fromkeys(others, first)
-            async with cluster.aside(first):
+            async with cluster.demoting(first):
                 assert routes() == dict.fromkeys(cluster.names, second) | {second: None}
                 assert holders() == {first: second, second: None, third: None} | dict.fromkeys(others, second)
-            async with cluster.aside(*cluster.names):
+            async with cluster.demoting(*cluster.names):
                 assert routes() == dict.fromkeys(cluster.names, first) | {first: None}
             await cluster.node(first).bucket_changes.set_properties(
                 b"0", BucketProperties(updates="anywhere")

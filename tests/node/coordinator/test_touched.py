@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.touched import TouchedKeys
-from tests.node.store import SET, flight_of
+from tests.node.store import SET, pending_batch_of
 
 A, B, C = b"a" * 8, b"b" * 8, b"c" * 8
 PEERS = "n2", "n3"
@@ -38,7 +38,7 @@ def test_all_keys_conflict_once_the_record_overflows():
 
 
 def test_forwarded_and_refused_operations_touch_nothing():
-    touched, batch = lagging(), flight_of((SET, b"a"), (SET, b"b"), (SET, b"c")).batch
+    touched, batch = lagging(), pending_batch_of((SET, b"a"), (SET, b"b"), (SET, b"c")).batch
     batch.routing[:3] = bytes((columns.OTHER, columns.HERE, columns.END))
     touched.log_batch(batch)
     assert (

@@ -30,7 +30,7 @@ async def stale_primary(cluster, *commands):
     """Run commands that the key's first primary misses, and return that primary."""
     first, second, _ = cluster.preference(KEY)[:3]
     resume_merges = cluster.deafen(first)
-    async with cluster.aside(first):
+    async with cluster.demoting(first):
         for words in commands:
             assert not (await cluster.connect(second).call(*words.encode().split())).startswith(b"-")
     resume_merges()

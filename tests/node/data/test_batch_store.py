@@ -14,12 +14,12 @@ from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.trees import Trees
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
-from tests.node.store import build_trees, put, record_of, separate_store, store_of, written_items
+from tests.node.store import build_trees, put, record_of, separate_stores, store_of, written_items
 
 
 def test_replicas_that_merge_the_same_writes_converge() -> None:
     """The order and repetition of the merges do not matter."""
-    parts = written_items(*separate_store(3))
+    parts = written_items(*separate_stores(3))
     held = set()
     for order in permutations(parts):
         store = store_of(HandClock())
@@ -32,7 +32,7 @@ def test_replicas_that_merge_the_same_writes_converge() -> None:
 
 
 def test_merge_beyond_the_read_limit_merges_everything() -> None:
-    local, remote = separate_store(2)
+    local, remote = separate_stores(2)
     written_items(local, keys=40)
     (sent,) = written_items(remote, keys=40)
     local.read_bytes_max = 200
@@ -47,7 +47,7 @@ def test_sets_that_the_disk_refuses_are_not_reported_as_stored(monkeypatch: pyte
     def refuse(*args: object) -> int:
         raise StorageError("full")
 
-    local, remote = separate_store(2)
+    local, remote = separate_stores(2)
     (sent,) = written_items(remote)
     batch = columns.Batch.of_sets(sent, merging=True)
     monkeypatch.setattr(local.engine, "write_batch", refuse)
@@ -100,7 +100,7 @@ def test_only_writes_create_a_bucket(kind: int, known: list[bytes]) -> None:
 
 
 def test_each_bucket_of_a_batch_counts_in_the_trees_of_its_own_n() -> None:
-    local, remote = separate_store(2)
+    local, remote = separate_stores(2)
     local.trees = Trees(2)
     local.buckets.set_properties(b"two", BucketProperties(n=2))
     build_trees(local.trees, local.engine, local.buckets)

@@ -11,7 +11,7 @@ from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import HandClock
 from tests.network import run
-from tests.node.exchange_sides import STAMP, address, deleted, name_of, one
+from tests.node.exchange_sides import BASE_TIMESTAMP, address, deleted, name_of, single_value
 from tests.node.store import add, put, record_of, store_of
 
 
@@ -43,15 +43,15 @@ def test_the_census_tells_old_elements_of_a_collection_from_new_ones():
 
 
 def test_only_proven_tombstones_that_no_absent_member_needs_may_be_purged():
-    census, tombstone, later = Census(), deleted(1, 5), 2 * STAMP
+    census, tombstone, later = Census(), deleted(1, 5), 2 * BASE_TIMESTAMP
     entries, values = versions.decode(tombstone)
 
     def may_purge(stored, proven):
         return census.may_purge((address(1), name_of(1), stored), proven)
 
-    assert may_purge(tombstone, STAMP + 6)
-    assert not may_purge(tombstone, STAMP + 5)
-    assert not may_purge(one(1, 5), later)
+    assert may_purge(tombstone, BASE_TIMESTAMP + 6)
+    assert not may_purge(tombstone, BASE_TIMESTAMP + 5)
+    assert not may_purge(single_value(1, 5), later)
     assert not may_purge(versions.encode(marked_foreign(entries), values), later)
     census.pin(address(1))
     assert not may_purge(tombstone, later)

@@ -11,7 +11,7 @@ from sadik.kernels import typed
 from sadik.node.data.items import half_of
 from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import NOON, HandClock
-from tests.node.exchange_sides import address, name_of, one
+from tests.node.exchange_sides import address, name_of, single_value
 from tests.node.store import BUCKET, add, put, record_of, store_of
 
 
@@ -63,7 +63,7 @@ def test_bucket_listener_is_notified_of_writes_and_the_removal_of_visible_record
     record = record_of(store, b"h", field)
     record.expire_field(NOON + 5, 0)
     store.commit([record])
-    store.merge_items([(address(1), name_of(1), one(1, 1))])
+    store.merge_items([(address(1), name_of(1), single_value(1, 1))])
     listener.assert_called_once_with(BUCKET, [item_of(store, b"h", field)])
     remove_all(store)
     listener.assert_called_with(BUCKET, sorted([item_of(store, b"h"), item_of(store, b"h", field)]))
@@ -90,7 +90,7 @@ def test_tracking_notes_the_writes_and_removals_of_one_bucket(store):
     put(store, b"old", b"1")
     store.changes.track(BUCKET, changed)
     put(store, b"new", b"1")
-    store.merge_items([(address(1), name_of(1), one(1, 1))])
+    store.merge_items([(address(1), name_of(1), single_value(1, 1))])
     assert changed == dict([item_of(store, b"new")[:2]])
     remove_all(store)
     assert changed == dict(item_of(store, key)[:2] for key in (b"old", b"new"))

@@ -13,7 +13,7 @@ from sadik.kernels import replica, versions
 from sadik.node.buckets import registry
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.trees import Trees
-from tests.node.exchange_sides import BUCKET, STAMP, Side, address, name_of, one
+from tests.node.exchange_sides import BASE_TIMESTAMP, BUCKET, Side, address, name_of, single_value
 
 MIB = 1 << 20
 
@@ -54,14 +54,14 @@ def test_a_merge_over_an_unreadable_record_asks_for_its_repair(size):
     side = Side()
     side.fill(range(4), bytes(size))
     side.engine.corrupt = {address(3)}
-    side.merge([(address(key), name_of(key), one(1, 9)) for key in range(4)])
-    assert [side.get(key) for key in range(4)] == 4 * [one(1, 9)]
+    side.merge([(address(key), name_of(key), single_value(1, 9)) for key in range(4)])
+    assert [side.get(key) for key in range(4)] == 4 * [single_value(1, 9)]
     assert list(side.trees.unreadable) == [address(3)]
 
 
 def test_comparison_continues_while_its_answer_is_within_the_read_limit():
     side = Side()
-    side.fill(range(5), bytes(MIB - len(one(1, 1, b""))))
+    side.fill(range(5), bytes(MIB - len(single_value(1, 1, b""))))
     digests = [address(key) for key in range(5)]
     same = [versions.fingerprint(address(key), side.get(key)) for key in range(3)]
     compared = side.store.compare(5, b"".join(digests), array("Q", [*same, 0, 0]).tobytes())
@@ -72,14 +72,16 @@ def test_comparison_continues_while_its_answer_is_within_the_read_limit():
 def test_hybrid_clock_follows_a_timestamp_at_the_limit():
     side = Side()
     limit = side.store.timestamp_limit()
-    side.put(1, one(1, limit - STAMP))
+    side.put(1, single_value(1, limit - BASE_TIMESTAMP))
     assert side.store.hybrid.last == limit
 
 
 def test_a_sealed_bucket_refuses_sets_with_the_digests_of_another_generation():
     side = Side()
     side.buckets.get(BUCKET).is_sealed = True
-    statuses = side.merge([(address(1), name_of(1), one(1, 1)), (address(9), name_of(2), one(1, 1))])
+    statuses = side.merge(
+        [(address(1), name_of(1), single_value(1, 1)), (address(9), name_of(2), single_value(1, 1))]
+    )
     assert list(statuses) == [replica.MERGED, replica.INVALID]
 
 
@@ -100,8 +102,8 @@ def test_flushed_spaces_can_be_dropped_before_they_are_subtracted():
     empty_roots = side.roots()
     side.buckets.retire = lambda space, n: side.trees.retire(side.engine, space, n)
     for bucket in (BUCKET, b"other"):
-        side.merge([(address(key, bucket), name_of(key, bucket), one(1, 1)) for key in range(300)])
-        side.buckets.truncate(bucket, STAMP + 1)
+        side.merge([(address(key, bucket), name_of(key, bucket), single_value(1, 1)) for key in range(300)])
+        side.buckets.truncate(bucket, BASE_TIMESTAMP + 1)
     assert side.trees.part_built() == 0
     side.trees.retire_all(side.engine)
     assert (side.get(1), side.get(1, b"other")) == (b"", b"")
@@ -110,7 +112,7 @@ def test_flushed_spaces_can_be_dropped_before_they_are_subtracted():
 
 
 def test_the_limit_of_buckets_applies_to_clients_and_not_to_replicas(monkeypatch):
-    side, item = Side(), (address(1, b"new"), name_of(1, b"new"), one(1, 1))
+    side, item = Side(), (address(1, b"new"), name_of(1, b"new"), single_value(1, 1))
     monkeypatch.setattr(registry, "BUCKETS_MAX", 2)
     with pytest.raises(LimitReached):
         side.store.resolve_buckets(columns.Batch.of_sets([item]))
@@ -128,5 +130,5 @@ def test_only_writes_record_a_bucket_and_only_caches_record_uses():
     side.store.resolve_buckets(reads)
     assert side.buckets.listed() == [b"cache", b"two"]
     assert [call.args[0].name for call in on_use.mock_calls] == [b"cache"]
-    side.store.resolve_buckets(columns.Batch.of_sets([(address(1), name_of(1), one(1, 1))]))
+    side.store.resolve_buckets(columns.Batch.of_sets([(address(1), name_of(1), single_value(1, 1))]))
     assert BUCKET in side.buckets.listed()

@@ -9,7 +9,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica
 from sadik.node.data.batch_store import NO_MEMORY
 from sadik.node.data.memory import DELETED_IDS, MemoryLimit, adds_data
-from tests.node.exchange_sides import Side, address, deleted, name_of, one
+from tests.node.exchange_sides import Side, address, deleted, name_of, single_value
 
 
 def test_a_full_node_resumes_a_little_below_its_limit():
@@ -24,20 +24,20 @@ def test_a_full_node_resumes_a_little_below_its_limit():
 
 
 def test_only_new_or_longer_values_add_data():
-    name, empty = name_of(1), one(1, 2, b"")
+    name, empty = name_of(1), single_value(1, 2, b"")
     assert adds_data(name, b"", empty)
     assert adds_data(name, deleted(1, 1), empty)
-    assert adds_data(name, one(1, 1, b"a"), one(1, 2, b"ab"))
-    assert not adds_data(name, one(1, 1, b"a"), one(1, 2, b"b"))
+    assert adds_data(name, single_value(1, 1, b"a"), single_value(1, 2, b"ab"))
+    assert not adds_data(name, single_value(1, 1, b"a"), single_value(1, 2, b"b"))
     assert not adds_data(name, b"", deleted(1, 1))
-    assert not adds_data(name + DELETED_IDS[0], b"", one(1, 1))
+    assert not adds_data(name + DELETED_IDS[0], b"", single_value(1, 1))
 
 
 def test_overfull_replica_accepts_deletes_of_large_values_in_a_batch_with_refused_writes():
     side = Side()
     side.fill(range(3), bytes(1 << 20))
     side.store.memory.note(2, 1)
-    sets = [deleted(1, 9), one(1, 9), b"garbage", one(1, 9)]
+    sets = [deleted(1, 9), single_value(1, 9), b"garbage", single_value(1, 9)]
     items = [(address(key), name_of(key), stored) for key, stored in enumerate(sets)]
     batch = columns.Batch.of_sets(items, merging=True)
     with pytest.raises(MemoryFull):

@@ -10,7 +10,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data import pages
 from sadik.node.data.items import digest_of_name
 from sadik.node.ranges import digest_range
-from tests.node.exchange_sides import BUCKET, STAMP, Side, address, name_of, one
+from tests.node.exchange_sides import BASE_TIMESTAMP, BUCKET, Side, address, name_of, single_value
 
 QUARTERS = [digest_range(number, 2) for number in range(4)]
 MIB = 1 << 20
@@ -48,8 +48,8 @@ def test_records_get_the_digests_of_another_placement():
 
 
 def test_replacements_are_checked_and_go_to_their_space():
-    sets = one(1, 5), one(1, 50), b"garbage"
+    sets = single_value(1, 5), single_value(1, 50), b"garbage"
     batch = columns.Batch.of_sets([(address(1), name_of(1), stored) for stored in sets], merging=True)
-    assert pages.as_replacements(batch, 7, STAMP + 10) == STAMP + 5
+    assert pages.as_replacements(batch, 7, BASE_TIMESTAMP + 10) == BASE_TIMESTAMP + 5
     assert list(batch.status) == [replica.MERGED, replica.CLOCK, replica.INVALID]
     assert memoryview(batch.spaces).cast("I")[0] == 7

@@ -21,7 +21,7 @@ from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import VALUE_BYTES_MAX, Entry
 from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.memory_engine import MemoryEngine
-from tests.storage.log_story import open_log
+from tests.storage.log_scenario import open_log
 
 BITS = 3
 ALL = array("I", range(1 << BITS))

@@ -69,7 +69,7 @@ class Replica:
         self.clock, self.is_needed = HandClock(NOW + GRACE_MS), has_peers
         self.store = store_of(self.clock, 0, engine=FaultyMemory(), **options)
         self.bucket = self.store.buckets.for_write(BUCKET)
-        self.questions, self.shared, self.passed = [], [], []
+        self.confirmation_requests, self.shared, self.passed = [], [], []
         self.collector = collection_collector(
             self.store, horizon_ms, confirmer=self, collect_strong=self.to_leader
         )
@@ -78,7 +78,7 @@ class Replica:
         self.sweeper = CollectionSweeper(self.store, self.hidden, self.to_leader, lambda digest: None)
 
     def confirm(self, keys, done):
-        self.questions.append(([key.digest for key in keys], done))
+        self.confirmation_requests.append(([key.digest for key in keys], done))
 
     def to_leader(self, entries, now_ms):
         self.passed += entries

@@ -58,7 +58,7 @@ def test_a_key_without_elements_expires_unconfirmed(values, left, count, due):
     node.plant(*values, due=50)
     expire(node)
     assert (node.values(), node.collector.expired, node.store.deadlines.first) == (left, count, due)
-    assert (node.collector.collected, node.questions, node.passed) == (not left, [], [])
+    assert (node.collector.collected, node.confirmation_requests, node.passed) == (not left, [], [])
 
 
 def test_concurrent_writes_to_a_last_write_wins_bucket_leave_a_tombstone():
@@ -136,7 +136,7 @@ def test_elements_are_removed_after_one_confirmation_and_hold_up_proofs_until_th
         node.schedule(key, 60)
         expire(node)
         check_waiting()
-        ((digests, done),) = node.questions
+        ((digests, done),) = node.confirmation_requests
         assert (node.values(), node.store.deadlines.first) == ([head(10, 50)], NOW + GRACE_MS)
         done(digests, [])
         check_waiting()
@@ -149,7 +149,7 @@ def test_a_confirmed_expiry_revives_a_key_with_a_later_element(has_peers):
     node = Replica(has_peers=has_peers)
     node.plant(head(10, 50), fields=[string(60)], due=50)
     expire(node)
-    for digests, done in node.questions:
+    for digests, done in node.confirmation_requests:
         done(digests, [])
     expire(node)
     assert len(node.values()) == 2
@@ -159,7 +159,7 @@ def test_failed_confirmations_hold_up_proofs_until_all_are_repeated(monkeypatch)
     node = swept(has_peers=True)
     plant_many(node, 2, head(10, 50), fields=[string(20)])
     expire(node)
-    digests, done = node.questions.pop()
+    digests, done = node.confirmation_requests.pop()
     done([], digests)
     monkeypatch.setattr(collector, "_PAGE_KEYS", 1)
     monkeypatch.setattr(collector, "_EXPIRE_PAGES", 1)
@@ -167,8 +167,8 @@ def test_failed_confirmations_hold_up_proofs_until_all_are_repeated(monkeypatch)
         assert not node.collector.has_cleared(NOW)
         node.clock.pass_ms(after)
         node.collector.expire()
-        assert (len(node.questions), len(node.fields())) == (asked, 2)
-    for digests, done in node.questions:
+        assert (len(node.confirmation_requests), len(node.fields())) == (asked, 2)
+    for digests, done in node.confirmation_requests:
         done(digests, [])
     expire(node)
     assert (node.fields(), node.collector.has_cleared(NOW)) == ([], True)

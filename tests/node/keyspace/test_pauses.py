@@ -42,12 +42,12 @@ async def marked_cluster():
 
 
 def held(nodes, bucket=b"jobs"):
-    return [name for name in nodes.lives if nodes.node(name).buckets.get(bucket).is_held]
+    return [name for name in nodes.running if nodes.node(name).buckets.get(bucket).is_held]
 
 
 def marked(nodes, bucket=b"jobs"):
     """The stale nodes of a bucket that any node knows of."""
-    found = (nodes.node(name).takeover.site_failover.by_bucket().get(bucket, {}) for name in nodes.lives)
+    found = (nodes.node(name).takeover.site_failover.by_bucket().get(bucket, {}) for name in nodes.running)
     return {name for holders in found for names in holders.values() for name in names}
 
 

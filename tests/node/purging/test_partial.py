@@ -9,9 +9,9 @@ from sadik.members.proof_record import OLD_COPY
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.cluster import entries_of
 from sadik.sim.runtime.files import SimFiles
-from tests.backup.stories import disk_of
+from tests.backup.scenarios import disk_of
 from tests.node.cluster import BUCKET, run
-from tests.node.purging.stories import call, forget, holders, proving, restore
+from tests.node.purging.scenarios import call, holders, proving, purge_tombstones, restore
 
 LIFECYCLES = [
     ("SET s@ 1", "DEL s@"),
@@ -30,8 +30,8 @@ LIFECYCLES = [
 
 async def purge(cluster):
     """Wait until a partial proof has covered all that was written."""
-    timestamp = max(life.clock.wall_ms() + 100 for life in cluster.lives.values()) << 16
-    stores = [life.node.store for life in cluster.lives.values()]
+    timestamp = max(instance.clock.wall_ms() + 100 for instance in cluster.running.values()) << 16
+    stores = [instance.node.store for instance in cluster.running.values()]
     await cluster.wait_until(
         lambda: all(store.census and store.census.proven > timestamp for store in stores), within_s=60
     )
@@ -40,7 +40,9 @@ async def purge(cluster):
 
 def stored_names(cluster):
     engines = [
-        engine for life in cluster.lives.values() for engine in (life.node.engine, life.node.hint_engine)
+        engine
+        for instance in cluster.running.values()
+        for engine in (instance.node.engine, instance.node.hint_engine)
     ]
     return {entry.name for engine in engines for entry in entries_of(engine)}
 
@@ -58,23 +60,25 @@ def test_records_created_and_removed_during_an_outage_leave_nothing(count, zones
                 "SET old 1",
             ):
                 await call(cluster, "n2", text)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             cluster.crash("n1")
             await purge(cluster)
             await call(cluster, "n2", "SET new 1")
             before = stored_names(cluster)
-            for text in [text.replace("@", key) for key in "123456" for life in LIFECYCLES for text in life]:
+            for text in [
+                text.replace("@", key) for key in "123456" for instance in LIFECYCLES for text in instance
+            ]:
                 assert not (await call(cluster, "n2", text)).startswith(b"-")
             for text in ("SET old 2", "DEL old"):
                 await call(cluster, "n2", text)
             await cluster.pass_s(2)
-            for life in cluster.lives.values():
-                while life.node.hints.expire():
+            for instance in cluster.running.values():
+                while instance.node.hints.expire():
                     pass
             await purge(cluster)
             assert stored_names(cluster) == before
             await cluster.restart("n1")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert (holders(cluster, b"old"), len(holders(cluster, b"new"))) == ([], 3)
             assert stored_names(cluster) < before
             assert not cluster.node("n2").members.proofs.purged_with
@@ -117,7 +121,7 @@ def test_both_sides_of_a_partition_purge_and_keep_their_own_writes():
             await purge(cluster)
             assert (holders(cluster, b"kept"), holders(cluster, b"seen")) == (["n3"], cluster.names)
             await cluster.heal()
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert (holders(cluster, b"kept"), holders(cluster, b"seen")) == (cluster.names, [])
 
     run(scenario())
@@ -164,7 +168,7 @@ def test_disk_copies_from_the_outage_resurrect_nothing(disk):
             cluster.crash("n3")
             await purge(cluster)
             await call(cluster, "n1", "SET k 1")
-            old, made_ms = disk_of(cluster, "n1"), cluster.lives["n1"].clock.wall_ms()
+            old, made_ms = disk_of(cluster, "n1"), cluster.running["n1"].clock.wall_ms()
             await call(cluster, "n1", "DEL k")
             seen = seen_by((await cluster.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
             await purge(cluster)

@@ -12,9 +12,9 @@ from sadik.members.proof_record import OLD_COPY, ProofRecord
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.cluster import entries_of
 from sadik.sim.runtime.files import SimFiles
-from tests.backup.stories import disk_of
+from tests.backup.scenarios import disk_of
 from tests.node.cluster import BUCKET, SET, Cluster, run
-from tests.node.purging.stories import HOUR_MS, call, collect, forget, holders, proving, restore
+from tests.node.purging.scenarios import HOUR_MS, call, collect, holders, proving, purge_tombstones, restore
 
 
 @pytest.mark.parametrize(("count", "zones"), [(1, ()), (3, ()), (4, ("a", "a", "b", "b"))])
@@ -24,7 +24,7 @@ def test_a_delete_leaves_nothing_while_all_nodes_are_up(count, zones):
             for text in ("SET gone 1", "SET stays 1", "DEL gone"):
                 await call(cluster, "n1", text)
             assert holders(cluster, b"gone")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert holders(cluster, b"gone") == []
             assert await call(cluster, "n1", "GET stays") == b"$1\r\n1\r\n"
 
@@ -37,7 +37,7 @@ def test_proof_completes_while_clients_write_one_key_continuously():
             # With equal delays a comparison would never overtake a write.
             rng = random.Random(1)
             cluster.delay = lambda: rng.uniform(0, 0.04)
-            node, began = cluster.node("n1"), cluster.lives["n1"].clock.wall_ms() << 16
+            node, began = cluster.node("n1"), cluster.running["n1"].clock.wall_ms() << 16
             for _ in range(3000):
                 cluster.submit("n1", [(SET, b"hot", b"v")])
                 await cluster.pass_s(0.01)
@@ -49,18 +49,18 @@ def test_proof_completes_while_clients_write_one_key_continuously():
     run(scenario())
 
 
-def test_no_delete_is_forgotten_before_a_comparison_on_request():
+def test_no_tombstone_is_purged_before_a_manually_requested_repair():
     async def scenario():
         async with proving(exchange_interval_ms=0) as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
-            await forget(cluster, repairs=True)
+            await purge_tombstones(cluster, repairs=True)
             resume_merges = cluster.deafen("n3")
             assert await cluster.update("n1", b"k", lambda record: record.delete()) is None
             await cluster.pass_s(10)
             resume_merges()
             collect(cluster)
             assert holders(cluster, b"k") == cluster.names
-            await forget(cluster, repairs=True)
+            await purge_tombstones(cluster, repairs=True)
             assert holders(cluster, b"k") == []
 
     run(scenario())
@@ -81,7 +81,7 @@ def test_a_late_hint_brings_no_deleted_value_back():
             await cluster.stop(fallback)
             await cluster.restart(fallback)
             await cluster.wait_until(cluster.no_hints)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert holders(cluster, key) == []
 
     run(scenario())
@@ -93,24 +93,24 @@ def test_a_power_cut_after_a_proof_brings_no_deleted_value_back():
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
             await cluster.node("n3").sync.on_disk(cluster.node("n3").store.ticket_last)
             await call(cluster, "n1", "DEL k")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             disk = cluster.crash("n3")
             disk.power_cut(random.Random(1), "none")
             await cluster.restart("n3")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert holders(cluster, b"k") == []
 
     run(scenario())
 
 
 @pytest.mark.parametrize("is_accepted", [False, True])
-def test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted(is_accepted):
+def test_old_disk_copy_is_refused_unless_it_is_accepted(is_accepted):
     async def scenario():
         async with proving() as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
             old = disk_of(cluster, "n3")
             await call(cluster, "n1", "DEL k")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             for name in ("n1", "n2"):
                 cluster.crash(name)
                 await cluster.restart(name)
@@ -136,7 +136,7 @@ def test_old_disk_copy_hands_off_no_keys_after_a_rebalancing():
             await operator.commit(
                 (await operator.stage({"action": "join", "node": "n4"}))["version"], force=False
             )
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert any("n3" not in cluster.preference(key)[:3] for key in keys)
             cluster.crash("n3")
             await cluster.restart("n3", files=old, agreed=False)
@@ -150,35 +150,39 @@ def test_an_empty_disk_and_copies_of_all_disks_are_no_old_copies():
     async def scenario():
         async with proving() as cluster:
             await call(cluster, "n1", "HSET h a 1")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             for files in (SimFiles(), None):
                 cluster.crash("n3")
                 await cluster.restart("n3", files=files)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             copies = {name: disk_of(cluster, name) for name in cluster.names}
-            await forget(cluster)
+            await purge_tombstones(cluster)
             for name in cluster.names:
                 cluster.crash(name)
             for name in cluster.names:
                 await cluster.restart(name, files=copies[name])
-            await forget(cluster)
-            assert [len([*entries_of(life.node.engine)]) for life in cluster.lives.values()] == [2, 2, 2]
+            await purge_tombstones(cluster)
+            assert [len([*entries_of(instance.node.engine)]) for instance in cluster.running.values()] == [
+                2,
+                2,
+                2,
+            ]
 
     run(scenario())
 
 
-def test_a_restore_brings_no_forgotten_delete_back():
+def test_restore_does_not_resurrect_values_whose_tombstones_were_purged():
     async def scenario():
         async with proving() as cluster:
             for text in ("SET k 1", "RPUSH jobs a b"):
                 await call(cluster, "n1", text)
             disks, made_ms = (
                 [disk_of(cluster, name) for name in cluster.names],
-                cluster.lives["n1"].clock.wall_ms(),
+                cluster.running["n1"].clock.wall_ms(),
             )
             for text in ("DEL k", "LPOP jobs"):
                 await call(cluster, "n1", text)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             cluster.node("n3").proofs.note_loss()
             assert await restore(cluster, disks, made_ms) == 4
             assert [await call(cluster, "n1", text) for text in ("EXISTS k", "LLEN jobs")] == [
@@ -196,7 +200,7 @@ def test_a_restore_undoes_no_delete_that_a_single_node_made_after_a_restart():
         async with Cluster(1, engine="log") as cluster:
             for text in ("SET k 1", "RPUSH jobs a b"):
                 await call(cluster, "n1", text)
-            disks, made_ms = [disk_of(cluster, "n1")], cluster.lives["n1"].clock.wall_ms()
+            disks, made_ms = [disk_of(cluster, "n1")], cluster.running["n1"].clock.wall_ms()
             await cluster.stop("n1")
             await cluster.restart("n1")
             for text in ("DEL k", "LPOP jobs"):
@@ -216,7 +220,7 @@ def test_the_deletes_of_a_single_node_stay_final_after_the_cluster_has_grown(the
         async with Cluster(4, engine="log", spares=3) as cluster:
             for text in ("SET k 1", "SET token 1", "RPUSH jobs a b"):
                 await call(cluster, "n1", text)
-            disks, made_ms = [disk_of(cluster, "n1")], cluster.lives["n1"].clock.wall_ms()
+            disks, made_ms = [disk_of(cluster, "n1")], cluster.running["n1"].clock.wall_ms()
             seen = seen_by((await cluster.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
             await cluster.stop("n1")
             await cluster.restart("n1")
@@ -252,7 +256,7 @@ def test_a_purge_by_age_is_remembered_after_a_restart():
             3, engine="log", exchange_interval_ms=600_000, limits={"horizon_ms": 6 * HOUR_MS}
         ) as cluster:
             await call(cluster, "n1", "SET k 1")
-            disks, made_ms = [disk_of(cluster, "n1")], cluster.lives["n1"].clock.wall_ms()
+            disks, made_ms = [disk_of(cluster, "n1")], cluster.running["n1"].clock.wall_ms()
             await call(cluster, "n1", "DEL k")
             seen = seen_by((await cluster.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
             await cluster.wait_until(
@@ -263,7 +267,7 @@ def test_a_purge_by_age_is_remembered_after_a_restart():
             for name in cluster.names:
                 await cluster.stop(name)
                 await cluster.restart(
-                    name, offset_ms=cluster.lives["n2" if name == "n1" else "n1"].clock.offset_ms
+                    name, offset_ms=cluster.running["n2" if name == "n1" else "n1"].clock.offset_ms
                 )
             assert covers((await cluster.plain("n2").read(BUCKET, b"k", RequestOptions())).context, seen)
             assert await restore(cluster, disks, made_ms) == 1
@@ -288,15 +292,15 @@ def test_restore_brings_back_lost_records_and_those_of_other_clusters(is_own):
     async def scenario():
         async with proving() as cluster:
             assert (await cluster.set("n1", b"k", b"v", w=3)).ok
-            disks, made_ms = [disk_of(cluster, "n1")], cluster.lives["n1"].clock.wall_ms()
+            disks, made_ms = [disk_of(cluster, "n1")], cluster.running["n1"].clock.wall_ms()
             for name in cluster.names:
                 cluster.put(name, b"k", b"")
                 if is_own:
                     cluster.node(name).proofs.note_loss()
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert await restore(cluster, disks, made_ms, None if is_own else "f" * 32) == 0
             assert holders(cluster, b"k") == cluster.names
-            assert [life.node.store.proven for life in cluster.lives.values()] == [0, 0, 0]
+            assert [instance.node.store.proven for instance in cluster.running.values()] == [0, 0, 0]
 
     run(scenario())
 
@@ -311,7 +315,7 @@ def lose_the_segment_of_a_purged_delete(*, removal_fails):
             before = set(disk.paths())
             await cluster.restart("n3")
             await call(cluster, "n1", "DEL gone")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             await cluster.stop("n3")
             for path in set(disk.paths()) - before:
                 if "/log/" in path:
@@ -330,7 +334,7 @@ def lose_the_segment_of_a_purged_delete(*, removal_fails):
                 assert engine.in_doubt
                 del engine.remove_many
                 await cluster.wait_until(lambda: not engine.in_doubt, within_s=600)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             assert (holders(cluster, b"gone"), holders(cluster, b"stays")) == ([], cluster.names)
 
     run(scenario())
@@ -350,7 +354,7 @@ def test_session_does_not_mistake_a_purged_tombstone_for_a_stale_read():
             await call(cluster, "n1", "SET k 1")
             await call(cluster, "n1", "DEL k")
             seen = seen_by((await cluster.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
-            await forget(cluster)
+            await purge_tombstones(cluster)
             context = (await cluster.plain("n2").read(BUCKET, b"k", RequestOptions())).context
             assert seen.entries
             assert not seen_by(context).entries
@@ -363,7 +367,7 @@ def test_purge_cutoff_in_a_context_hides_no_old_value_from_a_write():
     async def scenario():
         async with proving() as cluster:
             await call(cluster, "n1", "HSET h a 1")
-            await forget(cluster)
+            await purge_tombstones(cluster)
             record = await cluster.read("n1", b"h")
             context = cluster.node("n1").contexts.encode(record)
             assert seen_by(context).cleared_at
@@ -375,10 +379,10 @@ def test_purge_cutoff_in_a_context_hides_no_old_value_from_a_write():
 def test_a_clock_that_goes_back_suspends_the_proof():
     async def scenario():
         async with proving() as cluster:
-            await forget(cluster)
-            cluster.lives["n2"].clock.offset_ms -= HOUR_MS
+            await purge_tombstones(cluster)
+            cluster.running["n2"].clock.offset_ms -= HOUR_MS
             await cluster.pass_s(3)
-            now = cluster.lives["n2"].clock.wall_ms() << 16
-            assert max(life.node.store.proven for life in cluster.lives.values()) < now
+            now = cluster.running["n2"].clock.wall_ms() << 16
+            assert max(instance.node.store.proven for instance in cluster.running.values()) < now
 
     run(scenario())

@@ -17,7 +17,7 @@ from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.repair.anti_entropy.messages import Flags
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.node.cluster import Cluster, run
-from tests.node.rebalancing.stories import KEYS, TWO, fill, missing
+from tests.node.rebalancing.scenarios import KEYS, TWO, fill, missing
 
 
 class FormerReplica:

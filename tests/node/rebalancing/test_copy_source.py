@@ -9,7 +9,7 @@ from sadik.node.rebalancing import copy_source
 from sadik.node.rebalancing.copy_messages import CopyRequest, decode_request
 from sadik.node.repair.anti_entropy.messages import pack
 from tests.node.cluster import SET, Cluster, run
-from tests.node.rebalancing.stories import KEYS, TWO, Takers, fill, missing
+from tests.node.rebalancing.scenarios import KEYS, TWO, Fetchers, fill, missing
 
 
 def test_pages_cover_all_keys_without_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -18,7 +18,7 @@ def test_pages_cover_all_keys_without_gaps(monkeypatch: pytest.MonkeyPatch) -> N
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.fetch_partitions("n3")
             assert not missing(cluster, "n3", range(200))
             assert len(takers.asked) > 7
@@ -70,7 +70,7 @@ def test_values_that_fill_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(30), size=400)
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.fetch_partitions("n3")
             assert not missing(cluster, "n3", range(30))
 
@@ -81,7 +81,7 @@ def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(10), size=300_000)
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             for name in ("n1", "n2"):
                 cluster.node(name).rebalancing_throttle.limit(10_000)
             await takers.fetch_partitions("n3")
@@ -97,7 +97,7 @@ def test_retired_spaces_of_a_bucket_are_not_sent() -> None:
             await fill(cluster, range(200))
             for name in cluster.names:
                 cluster.node(name).buckets.truncate(TWO, (1 << 64) - 1)
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.fetch_partitions("n3")
             assert takers.asked
             assert not takers.copies["n3"].statistics.keys

@@ -15,14 +15,14 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import copy_progress, copy_source, copying
 from tests.node.cluster import SET, Cluster, run
 from tests.node.coordinator.scripted_peers import version
-from tests.node.rebalancing.stories import KEYS, TWO, VERSION, Takers, fill, missing
+from tests.node.rebalancing.scenarios import KEYS, TWO, VERSION, Fetchers, fill, missing
 
 
 def test_new_replica_gets_all_data_of_the_old_replicas() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(KEYS))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             absent = missing(cluster, "n3")
             assert absent > KEYS // 5
             await takers.bring_all("n3")
@@ -43,7 +43,7 @@ def test_old_replica_that_remains_a_replica_is_only_compared() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             view = cluster.node("n3").members.view
             mine = {p: view.preference(p, 2) for p in range(16) if NodeId("n3") in view.preference(p, 2)}
             await cluster.pass_s(3)
@@ -57,7 +57,7 @@ def test_tombstones_are_copied_and_newer_values_are_kept() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             view = cluster.node("n3").members.view
             mine = [
                 key
@@ -82,7 +82,7 @@ def test_finished_partitions_are_not_copied_again_after_a_restart() -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             await fill(cluster, range(300))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.bring_all("n3")
             takers.asked.clear()
             cluster.crash("n3")
@@ -105,7 +105,7 @@ def test_copy_resumes_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with Cluster(3, engine="log", partitions=4) as cluster:
             await fill(cluster, range(KEYS))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             absent = missing(cluster, "n3")
             cluster.delay = lambda: 0.005
             fetching = asyncio.ensure_future(takers.fetch_partitions("n3"))
@@ -129,7 +129,7 @@ def test_copy_continues_from_another_replica(monkeypatch: pytest.MonkeyPatch) ->
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(KEYS))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             cluster.delay = lambda: 0.005
             fetching = asyncio.ensure_future(takers.fetch_partitions("n3"))
             await cluster.wait_until(lambda: len(takers.asked) > 8)
@@ -150,7 +150,7 @@ def test_constantly_written_key_does_not_keep_a_partition_incomplete() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             view = cluster.node("n3").members.view
             hot = next(
                 key
@@ -173,7 +173,7 @@ def test_replica_with_an_unreadable_record_does_not_count_as_synced() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.fetch_partitions("n3")
             await cluster.pass_s(3)
             view = cluster.node("n3").members.view
@@ -204,7 +204,7 @@ def test_replica_that_finds_corruption_while_listing_does_not_count_as_synced() 
     async def scenario() -> None:
         async with Cluster(3, engine="log") as cluster:
             await fill(cluster, range(200))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await cluster.pass_s(3)
             sources = takers.sources("n3")
             key = next(
@@ -245,7 +245,7 @@ def test_node_with_complete_partitions_sends_no_requests() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(50))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await takers.bring_all("n3")
             cluster.delay = lambda: 0.01
             began_s = cluster.loop.time()
@@ -259,7 +259,7 @@ def test_pushes_to_an_old_replica_respect_the_rate_limit() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(10), size=100_000)
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             key = next(key for key in (b"%d" % n for n in range(10)) if not cluster.holds("n3", key, TWO))
             cluster.put("n3", key, cluster.holds("n1", key, TWO), TWO)
             cluster.put("n2", key, b"", TWO)
@@ -279,7 +279,7 @@ def test_storage_error_of_an_old_replica_is_reported_as_its_failure(monkeypatch:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(50))
-            takers = Takers(cluster)
+            takers = Fetchers(cluster)
             await cluster.wait_until(
                 lambda: all(cluster.node(name).trees.are_built for name in cluster.names)
             )

@@ -16,7 +16,7 @@ from sadik.node.rebalancing.refills import Refill
 from sadik.node.repair.anti_entropy.messages import pack, unpack
 from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from tests.network import run
-from tests.node.exchange_sides import BUCKET, Side, Talk, name_of, one
+from tests.node.exchange_sides import BUCKET, DirectExchange, Side, name_of, single_value
 
 PAGES = {b"": CopyPage(b"first", b"1"), b"1": CopyPage(b"", b"2"), b"2": CopyPage(b"last", b"")}
 
@@ -79,7 +79,7 @@ def test_pages_go_only_to_a_replica_that_lacks_many_keys(common, here, there, di
     async def note(direction):
         copied.append(direction)
 
-    exchange = Talk(initiator, responder)
+    exchange = DirectExchange(initiator, responder)
     exchange.pages = SimpleNamespace(fetch=lambda *_: note("fetch"), send=lambda *_: note("send"))
     exchange.run()
     assert (copied, initiator.contents()) == (directions, responder.contents())
@@ -116,5 +116,5 @@ def test_page_is_throttled_and_omits_keys_that_were_evicted_meanwhile(is_cache):
 def test_a_page_omits_a_last_record_that_exceeds_the_message_limit(excess):
     side = Side()
     side.fill([1, 2])
-    source = source_of(side, bytes_max=2 * len(name_of(1) + one(1, 1)) - excess)
+    source = source_of(side, bytes_max=2 * len(name_of(1) + single_value(1, 1)) - excess)
     assert packets.decode_sets([source.page(CopyRequest(3, pack([0], 2), b"")).packet])[0].count == 2 - excess

@@ -12,7 +12,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from tests.node.cluster import BUCKET, GET, SET, Cluster, run
-from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
+from tests.node.rebalancing.scenarios import Writer, change_layout, check_whole, stored_digests
 
 
 def test_node_that_joins_gets_its_share_of_the_data() -> None:
@@ -74,7 +74,7 @@ def test_clients_do_not_notice_a_change_of_the_replication_factor(before: int, a
             await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
             await cluster.wait_until(lambda: not cluster.is_settled())
             await cluster.wait_until(cluster.is_settled, within_s=60)
-            await writer.see_the_end()
+            await writer.finish_after_cleanup()
             assert writer.failed == []
             check_whole(cluster, writer.values, after)
 
@@ -138,7 +138,7 @@ def test_rebalancing_ends_only_when_no_late_request_can_arrive(monkeypatch: pyte
             assert not cluster.node("n1").rebalancing.is_over()
             key = b"late"
             old = cluster.preference(key)[3]
-            timestamp = cluster.lives[old].clock.wall_ms() << 16
+            timestamp = cluster.running[old].clock.wall_ms() << 16
             late = versions.event(b"", (), 7, timestamp, payload=b"v")
             cluster.node(old).store.merge_items(
                 [(cluster.digest(key), digest.address_name(BUCKET, key), late)]

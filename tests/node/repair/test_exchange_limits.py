@@ -16,7 +16,15 @@ from sadik.node.repair.anti_entropy.replies import read_page
 from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.oversized import OversizedSets
 from tests.network import in_virtual_time, run
-from tests.node.exchange_sides import BUCKET, STAMP, ExchangeCluster, Side, address, name_of, one
+from tests.node.exchange_sides import (
+    BASE_TIMESTAMP,
+    BUCKET,
+    ExchangeCluster,
+    Side,
+    address,
+    name_of,
+    single_value,
+)
 
 
 def ask(side, message, kind):
@@ -46,7 +54,7 @@ def test_request_may_reach_its_size_limit(limit, make_request):
 @pytest.mark.parametrize(("share", "count"), [(0.5, 2), (2, 1)])
 def test_reply_fills_a_page_and_has_at_least_one_value(share, count):
     side = Side()
-    side.fill(range(3), bytes(int(messages.PAGE_BYTES_MAX * share) - len(one(1, 1, b""))))
+    side.fill(range(3), bytes(int(messages.PAGE_BYTES_MAX * share) - len(single_value(1, 1, b""))))
     request = messages.Sets(b"".join(map(address, range(3))), bytes(24), bytes(24))
     assert len(ask(side, request, messages.Items).sets) == count
     listing = side.local_replica.list_keys(3, range(1 << side.local_replica.bits), b"")
@@ -77,13 +85,15 @@ def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
             case messages.Sets(), "unreadable":
                 remote.engine.corrupt = {address(1)}
             case messages.Sets(), "refused":
-                remote.engine.put(address(1), name_of(1), one(1, STAMP), remote.buckets.get(BUCKET).space)
+                remote.engine.put(
+                    address(1), name_of(1), single_value(1, BASE_TIMESTAMP), remote.buckets.get(BUCKET).space
+                )
         return remote.answers.answer(request)
 
     async def pause():
         if fault == "moving":
-            local.put(1, one(2, 5 + len(roots)))
-            remote.put(1, one(1, 5 + len(roots)))
+            local.put(1, single_value(2, 5 + len(roots)))
+            remote.put(1, single_value(1, 5 + len(roots)))
 
     comparison = MerkleComparison(
         local.local_replica,
@@ -115,11 +125,11 @@ async def test_a_round_waits_until_flushed_keys_have_left_the_trees(flushing):
 def test_version_set_may_fill_a_message_and_the_first_oversized_ones_are_reported(caplog):
     side, push = Side(), AsyncMock(side_effect=lambda items: bytes(len(items)))
     oversized = OversizedSets(side.engine, 160 << 10)
-    payload = bytes(oversized.bytes_max - len(one(1, 1, b"")))
+    payload = bytes(oversized.bytes_max - len(single_value(1, 1, b"")))
     side.fill(range(17), payload + b"x")
     side.fill([17], payload)
     items = [(address(key), name_of(key), side.get(key)) for key in (0, *range(18))]
     assert list(run(oversized.send(push, items))) == [*18 * [replica.LIMIT], 0]
     assert len(oversized.keys()) == len(caplog.records) == 16
-    side.put(0, one(1, 99, payload))
+    side.put(0, single_value(1, 99, payload))
     assert len(oversized.keys()) == 15

@@ -44,7 +44,7 @@ async def findings(overview):
 
 
 async def follow_the_advice(cluster, name):
-    overview = {node: overview_of(cluster, node) for node in cluster.lives}["n2"]
+    overview = {node: overview_of(cluster, node) for node in cluster.running}["n2"]
     (finding,) = await findings(overview)
     assert finding["text"].startswith(f"Key big in bucket 0 has 2 MiB of siblings on node {name}")
     assert f"SET on node {name}" in finding["advice"]

@@ -14,10 +14,10 @@ from sadik.ids import NodeId
 from sadik.kernels import packets, replica
 from sadik.node.repair.anti_entropy.messages import DIFFERENT, EQUAL, Flags, decode_exchange_request
 from sadik.node.repair.pushes import push, push_hints
-from tests.node.exchange_sides import address, name_of, one
+from tests.node.exchange_sides import address, name_of, single_value
 
 NODE = NodeId("far")
-ITEMS = [(address(key), name_of(key), one(1, key)) for key in range(4)]
+ITEMS = [(address(key), name_of(key), single_value(1, key)) for key in range(4)]
 
 
 class Peer:

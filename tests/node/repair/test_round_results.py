@@ -18,7 +18,7 @@ from sadik.node.throttle import Throttle
 from tests.members.layouts import layout_of, nodes_of
 from tests.network import in_virtual_time, pass_ms
 from tests.node.coordinator.scripted_peers import THREE_SITES
-from tests.node.exchange_sides import STAMP, ExchangeCluster, address, name_of, one
+from tests.node.exchange_sides import BASE_TIMESTAMP, ExchangeCluster, address, name_of, single_value
 
 NAMES = FIRST, SECOND, THIRD = "n000", "n001", "n002"
 
@@ -59,7 +59,12 @@ async def test_a_requested_round_counts_for_what_it_has_covered(fault, expected)
         case "new view":
             cluster.on_call = lambda node: cluster.show(cluster.layout, NAMES)
         case "refused":
-            side.engine.put(address(1), name_of(1), one(1, STAMP), side.buckets.of_record(name_of(1)).space)
+            side.engine.put(
+                address(1),
+                name_of(1),
+                single_value(1, BASE_TIMESTAMP),
+                side.buckets.of_record(name_of(1)).space,
+            )
             side.trees.rebuild()
             side.build()
     cluster.sides[FIRST].fill([2])
@@ -129,7 +134,7 @@ async def test_an_unreadable_record_is_fetched_at_once():
     cluster.sides[FIRST].engine.corrupt = {address(1)}
     service.repair_record(address(1))
     await pass_ms(1000)
-    assert (cluster.sides[FIRST].get(1), service.rounds_with_all_nodes) == (one(1, 1), 0)
+    assert (cluster.sides[FIRST].get(1), service.rounds_with_all_nodes) == (single_value(1, 1), 0)
 
 
 @in_virtual_time
@@ -221,11 +226,11 @@ async def test_a_round_repairs_no_loss_if_the_layout_changes_during_its_last_cal
 async def test_a_refill_also_fetches_the_keys_that_clients_keep_writing():
     cluster, service = started(count=2)
     local, remote = cluster.sides.values()
-    remote.put(1, one(9, 1, b"sibling"))
+    remote.put(1, single_value(9, 1, b"sibling"))
 
     async def write_during_pause():
         for side in (local, remote):
-            side.put(1, one(1, 5 + len(cluster.calls)))
+            side.put(1, single_value(1, 5 + len(cluster.calls)))
 
     service._pause = write_during_pause
     service.is_empty = True

@@ -15,7 +15,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data import trees
 from sadik.node.repair.anti_entropy import messages as messages
-from tests.node.exchange_sides import BUCKET, ExchangeCluster, Side, address, one, run
+from tests.node.exchange_sides import BUCKET, ExchangeCluster, Side, address, run, single_value
 
 KEY = 7
 
@@ -32,7 +32,7 @@ def corrupt_only_copy(cluster: ExchangeCluster) -> Side:
     for side in cluster.sides.values():
         side.fill([1, 2, 3])
     first = cluster.sides[cluster.names[0]]
-    first.put(KEY, one(9, 9))
+    first.put(KEY, single_value(9, 9))
     corrupt_record(first)
     return first
 
@@ -55,7 +55,7 @@ def test_record_that_no_other_replica_has_is_given_up() -> None:
         assert first.get(KEY) == b""
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 1
         assert not first.trees.unreadable
-        assert [first.get(key) for key in (1, 2, 3)] == [one(1, key) for key in (1, 2, 3)]
+        assert [first.get(key) for key in (1, 2, 3)] == [single_value(1, key) for key in (1, 2, 3)]
 
     run(scenario)
 
@@ -90,10 +90,10 @@ def test_replicas_that_a_bucket_is_about_to_lose_are_asked_too() -> None:
         partition = View(1, settled, cluster.names[0], ()).partition_of(address(KEY))
         first, *_, last = (cluster.sides[settled.names[i]] for i in settled.order[partition])
         for side in (first, last):
-            side.put(KEY, one(9, 9))
+            side.put(KEY, single_value(9, 9))
         corrupt_record(first)
         await cluster.repair(next(name for name, side in cluster.sides.items() if side is first))
-        assert first.get(KEY) == one(9, 9)
+        assert first.get(KEY) == single_value(9, 9)
 
     run(scenario, count=5)
 
@@ -102,7 +102,7 @@ def test_record_that_is_unreadable_on_another_replica_too_is_not_given_up() -> N
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         second = cluster.sides[cluster.names[1]]
-        second.put(KEY, one(9, 9))
+        second.put(KEY, single_value(9, 9))
         corrupt_record(second)
         for name in cluster.names:
             await cluster.repair(name)
@@ -117,9 +117,9 @@ def test_record_is_restored_from_another_replica(holder: int) -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         other = cluster.sides[cluster.names[holder]]
-        other.put(KEY, one(9, 9))
+        other.put(KEY, single_value(9, 9))
         await cluster.repair(cluster.names[0])
-        assert first.get(KEY) == other.get(KEY) == one(9, 9)
+        assert first.get(KEY) == other.get(KEY) == single_value(9, 9)
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
     run(scenario)
@@ -133,9 +133,9 @@ def test_record_is_restored_from_nodes_with_pending_hints() -> None:
         cluster.hints.waiting = set(cluster.names)
         first = corrupt_only_copy(cluster)
         for name, actor in zip(cluster.names[1:], (7, 8), strict=True):
-            cluster.sides[name].put(KEY, one(actor, 9))
+            cluster.sides[name].put(KEY, single_value(actor, 9))
         await cluster.until(lambda: first.get(KEY) is not None)
-        assert first.get(KEY) == versions.merge(one(7, 9), one(8, 9))
+        assert first.get(KEY) == versions.merge(single_value(7, 9), single_value(8, 9))
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
     run(scenario, interval_ms=1)
@@ -150,20 +150,20 @@ def test_overwriting_with_an_older_version_set_does_not_end_the_repair(is_listed
         cluster.hints.waiting = set(cluster.names)
         first, second = (cluster.sides[name] for name in cluster.names[:2])
         for side in (first, second):
-            side.put(KEY, one(9, 9))
+            side.put(KEY, single_value(9, 9))
         if is_listed:
             corrupt_record(first)
         else:
             first.engine.corrupt.add(address(KEY))
-        first.put(KEY, one(8, 1))
-        assert first.get(KEY) == one(8, 1)
+        first.put(KEY, single_value(8, 1))
+        assert first.get(KEY) == single_value(8, 1)
         make_unreachable(cluster, cluster.names[2])
         rounds = cluster.services[cluster.names[0]].statistics
         await cluster.until(lambda: rounds().rounds > 1)
         cluster.on_call = lambda node: None
         done = rounds().rounds + 2
         await cluster.until(lambda: rounds().rounds > done)
-        assert first.get(KEY) == versions.merge(one(8, 1), one(9, 9))
+        assert first.get(KEY) == versions.merge(single_value(8, 1), single_value(9, 9))
         assert not first.trees.unreadable
 
     run(scenario, interval_ms=1)
@@ -187,9 +187,9 @@ def test_record_rewritten_during_the_repair_is_kept() -> None:
 
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
-        on_key_request(cluster, cluster.names[2], lambda: first.put(KEY, one(8, 8)))
+        on_key_request(cluster, cluster.names[2], lambda: first.put(KEY, single_value(8, 8)))
         await cluster.repair(cluster.names[0])
-        assert first.get(KEY) == one(8, 8)
+        assert first.get(KEY) == single_value(8, 8)
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
     run(scenario)
@@ -202,7 +202,7 @@ def test_equal_reply_is_not_mistaken_for_an_absent_record() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         for side in cluster.sides.values():
-            side.put(KEY, one(8, 1))
+            side.put(KEY, single_value(8, 1))
         assert first.trees.unreadable
         on_key_request(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
         await cluster.repair(cluster.names[0])
@@ -218,7 +218,7 @@ def test_record_corrupted_while_the_replicas_are_asked_is_not_lost() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         for side in cluster.sides.values():
-            side.put(KEY, one(8, 1))
+            side.put(KEY, single_value(8, 1))
         on_key_request(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
         await cluster.repair(cluster.names[0])
         assert first.trees.unreadable == {address(KEY): False}
@@ -261,7 +261,7 @@ def test_unresponsive_replica_is_asked_only_once_per_round() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         for key in range(10, 30):
-            first.put(key, one(9, key))
+            first.put(key, single_value(9, key))
             first.engine.corrupt.add(address(key))
         corrupt_record(first)
         make_unreachable(cluster, cluster.names[1])
@@ -297,7 +297,7 @@ def test_only_records_of_buckets_with_one_replica_are_never_given_up() -> None:
     async def scenario(cluster: ExchangeCluster) -> None:
         first = corrupt_only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
-        first.put(KEY, one(9, 9), b"single")
+        first.put(KEY, single_value(9, 9), b"single")
         first.engine.corrupt.add(address(KEY, b"single"))
         corrupt_record(first)
         await cluster.repair(cluster.names[0])
@@ -368,7 +368,7 @@ def test_unverified_node_fetches_the_peers_data_before_it_gives_up_the_rest() ->
         cluster.sides[cluster.names[1]].fill([2, 3])
         last.engine.doubtful = True
         await cluster.repair(cluster.names[2])
-        assert [last.get(key) for key in (1, 2, 3)] == [one(1, key) for key in (1, 2, 3)]
+        assert [last.get(key) for key in (1, 2, 3)] == [single_value(1, key) for key in (1, 2, 3)]
         assert last.engine.in_doubt
         # The next round pushes each peer's keys to the other, and the one after it finds no differences.
         await cluster.repair(cluster.names[2])

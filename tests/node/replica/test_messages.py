@@ -17,7 +17,7 @@ from sadik.node.replica.service import ReplicaService
 from sadik.storage.service import SyncService
 from tests.api.resp_node import HandWorker
 from tests.node.coordinator.scripted_peers import THREE_SITES, Scripted, item_of, version
-from tests.node.store import GET, flight_of
+from tests.node.store import GET, pending_batch_of
 
 SAME_SITE, REMOTE = "n003", "n001"
 ITEM = item_of(1, version(b"v"))
@@ -55,7 +55,7 @@ def test_a_malformed_packet_fails_alone(kind):
 
 
 def test_a_malformed_read_gets_no_answer():
-    reads = packets.encode_reads(flight_of((GET, b"a")).batch, FIRST)
+    reads = packets.encode_reads(pending_batch_of((GET, b"a")).batch, FIRST)
     assert Replica().receive(Kind.READS, b"garbage", reads) == [(REMOTE, Kind.READS | REPLY, 1, b"")]
 
 

@@ -69,7 +69,7 @@ class FakePeers:
         call.done(outcome)
 
 
-class FakeFlight:
+class FakePendingBatch:
     """A batch that lacks its quorum."""
 
     def __init__(self, routes, batch, *, is_strong=False):

@@ -37,7 +37,7 @@ def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
     )._replace(**fields)
 
 
-def view_told_by(peer, without=(), **fields):
+def view_reported_by(peer, without=(), **fields):
     """The report of a healthy peer that reaches all nodes except those in ``without``."""
     reached = tuple(name for name in NAMES if name not in (peer, *without))
     fields = {"is_drained": True, "site_epochs": {}, "marks": {}} | fields

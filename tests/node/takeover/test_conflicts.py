@@ -11,7 +11,7 @@ from sadik.errors import Unavailable
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.touched import ConflictsRequest
 from sadik.node.takeover import conflicts
-from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, view_of
+from tests.node.takeover.fakes import MS, FakePeers, FakePendingBatch, view_of
 
 X, Y = b"x" * 8, b"y" * 8
 
@@ -31,7 +31,7 @@ class Coordinator:
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
         routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, for_bucket=lambda bucket: routes)
-        self.pending = FakeFlight(routes, batch, is_strong=is_strong)
+        self.pending = FakePendingBatch(routes, batch, is_strong=is_strong)
         batches = SimpleNamespace(
             node="a",
             view=view,

@@ -24,7 +24,7 @@ from sadik.node.takeover.backoff import OVERLOADED, STARTING, SUSPECTED
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.service import EPOCHS, Takeover
 from tests.network import pass_ms
-from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time, now_ns, view_of
+from tests.node.takeover.fakes import MS, FakePeers, FakePendingBatch, in_virtual_time, now_ns, view_of
 
 
 def bucket(updates, timestamp=1):
@@ -119,7 +119,7 @@ class Scripted:
             self.peers.on_down(node, "closed")
 
     def begin_update(self):
-        self.in_flight.append(FakeFlight(self.routes, columns.Batch()))
+        self.in_flight.append(FakePendingBatch(self.routes, columns.Batch()))
         return self.in_flight[-1]
 
     async def tick(self, milliseconds=50):

@@ -64,7 +64,7 @@ async def fail_updates(nodes: Nodes, name: str, keys: list[bytes]) -> None:
         slow_link(nodes, name, other, DELAY_S)
     for case, key in zip(CASES, keys, strict=True):
         await nodes.caller(name).send(*commands(case[FAILED], key))
-    undeafen = [nodes.deafen(other) for other in nodes.lives if other != name]
+    undeafen = [nodes.deafen(other) for other in nodes.running if other != name]
     await nodes.pass_s(12 * DELAY_S)
     await nodes.kill(name)
     for restore in undeafen:
@@ -86,7 +86,7 @@ async def prepare_keys(nodes: Nodes, fast: str | None = None, age_s: float = 0.5
     """Write the key of each case. One node's clock may be ahead."""
     keys = nodes.keys_of(["n1", "n2"] if len(nodes.names) == 3 else ["n1"], len(CASES))
     if fast:
-        nodes.lives[fast].clock.offset_ms += 400
+        nodes.running[fast].clock.offset_ms += 400
     await nodes.pass_s(7)
     await run_all(nodes, "n1", keys, SETUP)
     await nodes.pass_s(age_s)

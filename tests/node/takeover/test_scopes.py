@@ -10,7 +10,7 @@ from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.takeover.backoff import SUSPECTED
 from sadik.node.takeover.messages import RoutingState, SiteOrder
 from sadik.node.takeover.scopes import SiteScope
-from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_told_by
+from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_reported_by
 
 ABC, ACB = tuple("abc"), tuple("acb")
 
@@ -27,7 +27,7 @@ def step(scope, me, told=(), **situation_fields):
     """Let all linked peers report, with each peer's fields in ``told``, and return the new routing inputs."""
     now = situation(me, **situation_fields)
     for peer in now.up:
-        scope.merge_report(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
+        scope.merge_report(peer, view_reported_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
     scope.step(now)
     return scope.agreement.inputs
 
@@ -73,7 +73,7 @@ def test_node_relays_the_epochs_of_other_sites_and_learns_of_its_own_demotion():
     scope = scope_of("c1")
     step(scope, "c1", {"b1": {"site_epochs": {"b2": 1}}, "a1": {"site_epochs": {"a3": 2}}})
     assert scope.agreement.state.epochs == {"a3": 2, "b2": 1}
-    assert scope.merge_report("a1", view_told_by("a1", site_epochs={"c1": 1}))
+    assert scope.merge_report("a1", view_reported_by("a1", site_epochs={"c1": 1}))
 
 
 def test_a_member_waits_for_the_agreement_only_of_members_that_take_part():

@@ -13,7 +13,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing_inputs import RoutingInputs, Topology, mode_of
 from sadik.node.takeover.site_failover import SiteFailover
 from tests.members.layouts import layout_of
-from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_told_by
+from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_reported_by
 
 ALL = "a=3,b=2,c=1"
 BUCKETS = {
@@ -40,7 +40,7 @@ class Node:
         self.site_failover.is_enabled = True
 
     def merge_view(self, peer, marks, **fields):
-        self.told[peer] = view_told_by(peer, marks=marks, **fields)
+        self.told[peer] = view_reported_by(peer, marks=marks, **fields)
 
     def step(self, topology=Topology(), *, is_starting=False, **situation_fields):  # noqa: B008
         now = situation(self.me, modes=MODES, **situation_fields)

@@ -7,7 +7,7 @@ from math import inf
 from sadik.study.histories.accesses import Access
 
 
-def told(text: str) -> list[Access]:
+def from_text(text: str) -> list[Access]:
     """Parse sequential steps such as ``a w x 1; b r x 1``: client, kind, key and value. ``@2-9`` sets the
     times."""
     accesses = []

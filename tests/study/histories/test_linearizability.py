@@ -9,7 +9,7 @@ from math import inf
 import pytest
 
 from sadik.study.histories.linearizability import is_linearizable
-from tests.study.histories.examples import drawn, told
+from tests.study.histories.examples import drawn, from_text
 
 
 def by_all_orders(left, value=None):
@@ -55,13 +55,15 @@ def test_histories_with_many_unknown_outcomes_agree_with_brute_force():
 def test_writes_of_unknown_outcome_do_not_hide_a_stale_read_from_the_search():
     unknown = [f"c{number} w x {number % 20} @0-inf" for number in range(60)]
     assert (
-        is_linearizable(told("; ".join([*unknown, "a w x old", "a w x new", "a r x 3", "a r x old"])), 100)
+        is_linearizable(
+            from_text("; ".join([*unknown, "a w x old", "a w x new", "a r x 3", "a r x old"])), 100
+        )
         is False
     )
 
 
 def test_a_search_gives_up_at_its_limit():
-    accesses = told(
+    accesses = from_text(
         "; ".join([*(f"c{number} w x {number % 9} @0-5" for number in range(10)), "a r x 7", "a r x 8"])
     )
     assert is_linearizable(accesses, 100) is None
@@ -69,4 +71,4 @@ def test_a_search_gives_up_at_its_limit():
 
 
 def test_read_of_siblings_is_not_linearizable():
-    assert is_linearizable(told("a w x 1 @0-5; b w x 2 @0-5; a r x 1 2")) is False
+    assert is_linearizable(from_text("a w x 1 @0-5; b w x 2 @0-5; a r x 1 2")) is False

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 
 from sadik.study.histories.reads import GUARANTEES, broken_guarantees, lags, unwritten
-from tests.study.histories.examples import drawn, told
+from tests.study.histories.examples import drawn, from_text
 
 
 def joined(*relations):
@@ -66,5 +66,5 @@ def test_histories_of_up_to_seven_operations_agree_with_the_definitions():
 
 
 def test_lag_reports_the_missed_writes_and_their_age():
-    (lag,) = lags(told("a w x 1; a w x 2; a w x 3; a w x 4 @25-50; b r x 1"))
+    (lag,) = lags(from_text("a w x 1; a w x 2; a w x 3; a w x 4 @25-50; b r x 1"))
     assert ([write.value for write in lag.missed], lag.age) == ([b"2", b"3"], 29)

@@ -15,7 +15,7 @@ from sadik.study.histories.accesses import Accesses, of_run
 from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.reads import GUARANTEES, lags
 from sadik.study.histories.verdicts import excerpt, format_timeline, judge
-from tests.study.histories.examples import drawn, told
+from tests.study.histories.examples import drawn, from_text
 
 STRONGER = {"causal", "regular register", "linearizable"}
 BEHIND = "at most 1 version behind"
@@ -38,12 +38,12 @@ BEHIND = "at most 1 version behind"
     ],
 )
 def test_an_anomaly_breaks_its_model_and_no_weaker_one(text, broken):
-    assert {verdict.model for verdict in judge(Accesses(told(text))) if verdict.broken} == broken
+    assert {verdict.model for verdict in judge(Accesses(from_text(text))) if verdict.broken} == broken
 
 
 def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_sessions():
     written, *others, _, _, regular, last = judge(
-        Accesses(told("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3"))
+        Accesses(from_text("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3"))
     )
     assert {(verdict.word, verdict.unjudged) for verdict in others} == {("not judged", 3)}
     assert (written.word, regular.word, regular.example[-1].number) == ("kept", "broken", 4)
@@ -56,7 +56,7 @@ def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_se
 
 
 def words_of(text):
-    return {verdict.model: verdict.word for verdict in judge(Accesses(told(text)))}
+    return {verdict.model: verdict.word for verdict in judge(Accesses(from_text(text)))}
 
 
 def test_a_linearizable_key_keeps_all_models_though_its_values_repeat():
@@ -81,7 +81,7 @@ def test_unwritten_value_after_many_unknown_writes_is_broken_and_confirms_no_mod
 def test_search_that_gives_up_confirms_no_model(monkeypatch):
     monkeypatch.setattr(verdicts, "is_linearizable", partial(is_linearizable, steps_max=100))
     writes = [f"c{number} w y {number % 9} @0-5" for number in range(10)]
-    _, *others = judge(Accesses(told("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
+    _, *others = judge(Accesses(from_text("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
     assert {verdict.word for verdict in others if verdict.model in (*GUARANTEES, "linearizable")} == {
         "partly judged"
     }
@@ -92,7 +92,7 @@ def test_search_that_gives_up_confirms_no_model(monkeypatch):
     ("shown", "word"), [("abc", "kept"), ("bc", "kept"), ("abx", "broken"), ("ba", "broken")]
 )
 def test_an_appended_value_is_written_if_its_parts_are(shown, word):
-    accesses = told(f"a w x a @0-5; b w x b @0-5; c w x c @0-5; a r x {shown}")
+    accesses = from_text(f"a w x a @0-5; b w x b @0-5; c w x c @0-5; a r x {shown}")
     accesses[1].kind = accesses[2].kind = "append"
     assert judge(Accesses(accesses))[0].word == word
 

@@ -39,7 +39,7 @@ TLS: Final = ("--tls-cert", "db1.pem", "--tls-key", "db1.key", "--tls-ca", "ca.p
 SECRET: Final = ("--secret-file", "secret")
 PASSWORD: Final = "password of the shop"
 TIMEOUT_S: Final = 30
-DOCTOR_PATIENCE_S: Final = 90
+DOCTOR_TIMEOUT_S: Final = 90
 """A busy machine can cause findings about slow nodes, which last a minute."""
 _NODES: Final = 7
 _KEYS: Final = 16
@@ -244,7 +244,7 @@ class Deployment(Cluster):
         node = self.named(name).start(wait=False)
         assert node.process is not None
         assert node.process.wait(60) != 0
-        return node.log.read_bytes()[node.life_start :].decode()
+        return node.log.read_bytes()[node.log_start_offset :].decode()
 
     def commit_plan(self) -> None:
         self.run("sadik commit PLAN --wait")
@@ -359,7 +359,7 @@ class Deployment(Cluster):
             findings = re.findall(r"^(?:warning|error): .*", output, re.M)
             return [lasting in finding for finding in findings] == [True] * bool(lasting)
 
-        wait_until(is_clean, DOCTOR_PATIENCE_S, "a clean doctor", every_s=1)
+        wait_until(is_clean, DOCTOR_TIMEOUT_S, "a clean doctor", every_s=1)
 
 
 @contextmanager

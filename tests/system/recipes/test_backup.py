@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.system.cluster_harness import ClusterNode, free_ports, wait_until
-from tests.system.recipes.deployment import DOCTOR_PATIENCE_S, MARKS, PASSWORD, Deployment, deployed
+from tests.system.recipes.deployment import DOCTOR_TIMEOUT_S, MARKS, PASSWORD, Deployment, deployed
 from tests.system.recipes.manual import Section
 from tests.system.recipes.settings import RESTRICTED, Plain
 
@@ -60,7 +60,7 @@ def rehearse_a_restore(cluster: Deployment, monday: str) -> None:
         redis.Redis("127.0.0.1", port, username="shop", password=PASSWORD, decode_responses=True)
     )
     doctor = restore.replace("restore monday", "doctor")
-    wait_until(lambda: cluster.run(doctor, **names), DOCTOR_PATIENCE_S, "a clean doctor", every_s=1)
+    wait_until(lambda: cluster.run(doctor, **names), DOCTOR_TIMEOUT_S, "a clean doctor", every_s=1)
     cluster.run("kill $! && wait $!")
 
 

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.api.http.exact_nodes import ask, fits, send
-from tests.features.consistent.stories import at_rest, call, exact_cluster, replicas_of
+from tests.api.http.socketless import ask, fits, send
+from tests.features.consistent.harness import at_rest, call, replicas_of, strong_cluster
 from tests.node.cluster import run
 
 KEY = "/v1/kv/0/k"
@@ -17,7 +17,7 @@ def test_preconditions_are_enforced_through_every_node():
     """The leader, a follower and a node without a replica give the same responses."""
 
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             for name in cluster.names:
 
                 async def status(method, header, tags, name=name):
@@ -59,7 +59,7 @@ def test_preconditions_are_enforced_through_every_node():
 
 def test_one_of_concurrent_writers_with_the_same_etag_wins():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             tag = (await ask(cluster, "n1", "PUT", KEY, None, b"0")).headers["etag"]
             names = cluster.names * 3
             writes = (
@@ -87,7 +87,7 @@ def test_each_write_changes_the_tag(commands):
     """A value that changed and then changed back is a new version (ABA)."""
 
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             tag = (await ask(cluster, "n1", "PUT", KEY, None, b"5")).headers["etag"]
             for words in commands:
                 assert not (await call(cluster, "n1", *words)).startswith(b"-")
@@ -98,7 +98,7 @@ def test_each_write_changes_the_tag(commands):
 
 def test_increment_changes_the_tag_in_an_eventually_consistent_bucket():
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             await ask(cluster, "n1", "PUT", "/v1/kv/plain/k", None, b"5")
             tag = (await ask(cluster, "n1", "GET", "/v1/kv/plain/k")).headers["etag"]
             await send(cluster, "n1", "POST", "/v1/counters/plain/k", {"add": 1})
@@ -110,7 +110,7 @@ def test_increment_changes_the_tag_in_an_eventually_consistent_bucket():
 
 def test_etag_survives_leader_failover_but_not_expiry():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             tag = (await ask(cluster, leader, "PUT", KEY, None, b"1")).headers["etag"]
             cluster.crash(leader)
@@ -130,7 +130,7 @@ def test_leader_without_a_majority_does_not_report_a_failed_condition():
     """A new leader may have deleted the key."""
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             await ask(cluster, leader, "PUT", KEY, None, b"1")
             cluster.cut(leader)
@@ -146,7 +146,7 @@ def test_leader_without_a_majority_does_not_report_a_failed_condition():
 
 def test_malformed_and_unsupported_conditions_are_refused():
     async def scenario():
-        async with exact_cluster(1) as cluster:
+        async with strong_cluster(1) as cluster:
             await call(cluster, "n1", "SADD", "set", "a")
             for method, target, headers, status, message in (
                 ("PUT", KEY, {"If-None-Match": "abc"}, 400, "in double quotes"),

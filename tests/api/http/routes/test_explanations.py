@@ -6,8 +6,8 @@ from rich.console import Console
 
 from sadik.cli.output import tables
 from sadik.client.replies import Parser
-from tests.api.http.exact_nodes import ask, fits
-from tests.features.consistent.stories import at_rest, call, exact_cluster, replicas_of, term_of
+from tests.api.http.socketless import ask, fits
+from tests.features.consistent.harness import at_rest, call, replicas_of, strong_cluster, term_of
 from tests.node.cluster import run
 
 
@@ -26,7 +26,7 @@ def printed(document):
 
 def test_explanation_follows_leader_changes():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             first, second, third = replicas = replicas_of(cluster, b"k")
             (other,) = {*cluster.names} - {*replicas}
             await call(cluster, other, "SET", "k", "v")
@@ -69,7 +69,7 @@ def test_explanation_follows_leader_changes():
 
 def test_resp_shows_the_same():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             explanation, client = await explained(cluster, "n1"), cluster.connect("n1")
             await client.call(b"HELLO", b"3")
             (reply,) = Parser(1 << 20).feed(await client.call(b"SADIK.EXPLAIN", b"k"))

@@ -15,7 +15,7 @@ from sadik.api.http.routes.line_format import positions_of
 from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.commands.handlers.datatypes import whole_collections
 from sadik.errors import Unavailable
-from tests.api.http.exact_nodes import ask
+from tests.api.http.socketless import ask
 from tests.commands.nodes import OK, Error, done, serving
 from tests.network import in_virtual_time
 
@@ -89,7 +89,7 @@ async def state(client):
 
 
 def fill_memory(nodes, *names, used=101):
-    for name in names or nodes.lives:
+    for name in names or nodes.running:
         nodes.node(name).store.memory.note(used << 30, 100 << 30)
 
 
@@ -163,7 +163,7 @@ async def test_an_interrupted_replacement_keeps_the_old_elements_and_can_be_repe
         client, old, new = nodes.caller("n2"), [*range(1, 41)], [*range(31, 71)]
         with small_commits():
             await post(
-                nodes, "n1", lines("hash", old, expires_at_ms=nodes.lives["n1"].clock.wall_ms() + 5000)
+                nodes, "n1", lines("hash", old, expires_at_ms=nodes.running["n1"].clock.wall_ms() + 5000)
             )
             with before_each_page(crash):
                 assert (await post(nodes, "n1", lines("hash", new))).json()["outcome"] == "unknown"

@@ -9,12 +9,12 @@ from prometheus_client.parser import text_string_to_metric_families as read_text
 from sadik.api.http.routes import whole_node
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.metrics.registry import Registry
-from tests.features.processes.stories import KEYS, arrange, fill, held
+from tests.features.processes.scenarios import KEYS, arrange, fill, held
 from tests.node.cluster import Cluster, run
 
 
 def serve(cluster: Cluster) -> dict[str, Registry]:
-    registries = {name: Registry() for name in cluster.lives}
+    registries = {name: Registry() for name in cluster.running}
     for name, registry in registries.items():
         registry.histogram("sadik_wait_seconds", "Waits.", [1.0]).child.observe(0.5)
         whole_node.serve(cluster.node(name).administration, cluster.node(name).about, registry)

@@ -183,7 +183,7 @@ def test_user_limits_apply_in_every_bucket_until_they_are_removed() -> None:
         async with Cluster(1, has_limits=True, secret=b"0123456789abcdef") as cluster:
             users = cluster.node("n1").users
             first = cluster.connect("n1")
-            server = cluster.lives["n1"].server
+            server = cluster.running["n1"].server
             assert server is not None
             password = await server.logins.hash_password(b"long enough")
             users.put(Account("ann", 1, password, write=(b"*",), requests_per_second=5))

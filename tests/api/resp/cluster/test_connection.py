@@ -140,7 +140,7 @@ def test_moved_never_points_to_a_node_that_is_down() -> None:
                 assert await client.call(b"SET", other, b"v") == OK
                 await asyncio.sleep(0.15)
             assert await client.call(b"SET", key, b"v") == OK
-            await cluster.calm()
+            await cluster.wait_for_settled_maps()
             assert await client.call(b"SET", other, b"v") == moved(other, "n3")
 
     run(scenario())
@@ -161,7 +161,7 @@ def test_redirected_keys_are_limited_in_number_and_expire() -> None:
             client.send(command(b"EXISTS", keys[-1]))
             await asyncio.sleep(0)
             assert client.connection.buffer.waiting
-            client.connection.on_tick(cluster.lives["n1"].clock.monotonic_ns() + 30 * 10**9)
+            client.connection.on_tick(cluster.running["n1"].clock.monotonic_ns() + 30 * 10**9)
             await client.wait(14)
             assert await client.call(b"EXISTS", keys[-1]) == moved(keys[-1], "n2")
             assert await client.call(b"EXISTS", keys[0]) == b":0\r\n"
@@ -208,7 +208,7 @@ def test_command_between_pipelines_is_not_redirected(change: str) -> None:
             assert await client.call(b"SET", key, b"v") == OK
             if change == "time passes":
                 for _ in range(30):
-                    client.connection.on_tick(cluster.lives["n1"].clock.monotonic_ns())
+                    client.connection.on_tick(cluster.running["n1"].clock.monotonic_ns())
             else:
                 for overlaps in range(1, 5):
                     assert await client.call(b"SET", key, b"v") == OK

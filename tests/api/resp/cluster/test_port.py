@@ -24,7 +24,7 @@ def test_slots_of_a_node_that_dies_go_to_others_and_come_back() -> None:
             assert "n3" not in after
             assert await cluster.client("n5").owners() == after
             await cluster.restart("n3")
-            await cluster.calm()
+            await cluster.wait_for_settled_maps()
             assert [await cluster.client(name).owners() for name in cluster.names] == [before] * 5
 
     run(scenario())
@@ -60,7 +60,7 @@ def test_node_without_the_port_is_in_no_map() -> None:
 def test_map_is_built_once_per_change() -> None:
     async def scenario() -> None:
         async with slot_cluster(3) as cluster:
-            server = cluster.lives["n1"].server
+            server = cluster.running["n1"].server
             assert server is not None
             first = server.cluster.map_of(b"0", "127.0.0.1")
             assert server.cluster.map_of(b"1", "127.0.0.1") is first
@@ -74,7 +74,7 @@ def test_map_is_built_once_per_change() -> None:
 def test_wildcard_address_is_replaced_by_the_host_that_the_client_connected_to() -> None:
     async def scenario() -> None:
         async with slot_cluster(1) as cluster:
-            server = cluster.lives["n1"].server
+            server = cluster.running["n1"].server
             assert server is not None
             assert server.cluster.address is not None
             server.cluster.address = server.cluster.address._replace(host="0.0.0.0")

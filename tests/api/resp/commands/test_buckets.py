@@ -6,7 +6,7 @@ import json
 import logging
 
 from sadik.api.audit import LOGGER
-from tests.features.consistent.stories import call
+from tests.features.consistent.harness import call
 from tests.node.cluster import Cluster, run
 
 

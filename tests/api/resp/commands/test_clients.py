@@ -7,7 +7,7 @@ from tests.api.cluster_port import slot_cluster
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import OK
 from tests.commands.nodes import Caller, Status, serving
-from tests.features.processes.stories import arrange
+from tests.features.processes.scenarios import arrange
 from tests.node.cluster import run
 
 

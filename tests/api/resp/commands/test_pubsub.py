@@ -77,9 +77,9 @@ async def connect_pubsub(cluster: Cluster) -> None:
     """Connect the nodes' pub/sub services to their peers, as a node process does at startup."""
     for name in cluster.names:
         cluster.connect(name)
-        life = cluster.lives[name]
-        assert life.server is not None
-        life.server.pubsub.connect(life.node.peers)
+        instance = cluster.running[name]
+        assert instance.server is not None
+        instance.server.pubsub.connect(instance.node.peers)
     for name in cluster.names[1:]:
         await cluster.isolate(name)
         await cluster.heal()
@@ -149,7 +149,7 @@ def test_no_message_overtakes_a_subscription_that_waits_for_its_turn(publisher: 
             await subscriber.call(b"UNSUBSCRIBE", b"none" if keeps_one else b"first")
             await worker.call(b"PUBLISH", b"other", b"unheard")
             await cluster.pass_s(0.1)
-            cluster.lives["n1"].server.batcher.window.on_sent("requests that the next turn waits for")
+            cluster.running["n1"].server.batcher.window.on_sent("requests that the next turn waits for")
             # The worker's connection is the first in the turn, but its command is complete last.
             request = command(b"PUBLISH", b"task", b"done")
             worker.send(request[:1])

@@ -175,7 +175,7 @@ def test_each_command_of_each_node_is_shown_once(properties: bytes) -> None:
             assert (seen(whole), seen(local)) == (per_node * 3, per_node)
             whole.transport.abort()
             await cluster.pass_s(0.1)
-            assert [bool(life.server.executor.taps) for life in cluster.lives.values()] == [
+            assert [bool(instance.server.executor.taps) for instance in cluster.running.values()] == [
                 True,
                 False,
                 False,

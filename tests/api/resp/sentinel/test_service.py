@@ -50,7 +50,7 @@ class Sentinels(Cluster):
 
     async def open(self, name: str, **options: Any) -> FullNode:
         node = await super().open(name, **options)
-        server = self.lives[name].server = self._serve(self.lives[name])
+        server = self.running[name].server = self._serve(self.running[name])
         server.pubsub.connect(node.peers)
         if name not in self.earlier:
             server.sentinel.connect(node.identity.cluster_id, node.peers)
@@ -69,7 +69,7 @@ class Sentinels(Cluster):
 
     async def masters(self, *nodes: str, name: str = NAME) -> list[str | None]:
         """The master that each node names; by default all running nodes are asked."""
-        addresses = [await self.address_at(node, name) for node in nodes or sorted(self.lives)]
+        addresses = [await self.address_at(node, name) for node in nodes or sorted(self.running)]
         return [address and f"n{int(address[1]) - 6000}" for address in addresses]
 
     async def subscriber(self, node: str) -> Caller:
@@ -94,7 +94,7 @@ async def sentinels(
         cluster.configs[name] = replace(config, insecure=True, **own)
     async with cluster:
         await cluster.wait_until(
-            lambda: not any(life.node.health.demoted_nodes for life in cluster.lives.values())
+            lambda: not any(instance.node.health.demoted_nodes for instance in cluster.running.values())
         )
         yield cluster
 
@@ -208,11 +208,11 @@ def test_master_fails_over_once_and_does_not_fail_back(fault: str) -> None:
                 case "stopped":
                     await cluster.terminate("n1")
                 case "degraded":
-                    cluster.lives["n1"].clock.offset_ms = HOUR_MS
+                    cluster.running["n1"].clock.offset_ms = HOUR_MS
             assert [await client.take(within_s=1) for client in listeners] == [[switch("n1", "n2")]] * 2
             assert await cluster.masters("n2", "n3") == ["n2"] * 2
-            if "n1" in cluster.lives:
-                cluster.lives["n1"].clock.offset_ms = 0
+            if "n1" in cluster.running:
+                cluster.running["n1"].clock.offset_ms = 0
                 await cluster.heal()
             else:
                 await cluster.restart("n1")
@@ -290,7 +290,7 @@ def test_hold_time_keeps_a_degraded_new_master_but_not_a_dead_one() -> None:
             client = await cluster.subscriber("n5")
             cluster.crash("n1")
             assert await client.take() == [switch("n1", "n2")]
-            cluster.lives["n2"].clock.offset_ms = HOUR_MS
+            cluster.running["n2"].clock.offset_ms = HOUR_MS
             assert await client.drain(HOLD_S - 0.5) == []
             assert await client.take(within_s=2) == [switch("n2", "n3")]
             cluster.crash("n3")
@@ -435,7 +435,7 @@ def test_former_master_closes_its_data_connections() -> None:
         async with sentinels(3) as cluster:
             await cluster.masters()
             client, listener = cluster.connect("n1"), await cluster.subscriber("n1")
-            cluster.lives["n1"].clock.offset_ms = HOUR_MS
+            cluster.running["n1"].clock.offset_ms = HOUR_MS
             assert await listener.take(within_s=1) == [switch("n1", "n2")]
             assert client.transport.is_closing()
             assert await listener("PING") == ["pong", ""]

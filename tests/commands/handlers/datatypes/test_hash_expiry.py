@@ -16,7 +16,7 @@ from sadik.node.purging import leader
 from sadik.sim.nodes.cluster import entries_of
 from tests.api.resp_harness import SERVERS, Harness, Redis, decode, running_redis
 from tests.commands.nodes import BUCKETS, WAYS, Caller, Nodes, parse, serving
-from tests.commands.walk import FAR_S, Walk, comparable
+from tests.commands.walk import DISTANT_FUTURE_S, Walk, comparable
 from tests.node.cluster import Cluster, run
 
 TIMED = ["hexpire", "hpexpire", "hexpireat", "hpexpireat"]
@@ -81,18 +81,18 @@ def test_random_walk_with_expiring_fields_matches_redis(redis: Redis, bucket: st
     def dated(words: list[str], now_s: int) -> list[str]:
         """Rewrite a command so that its fields expire soon, and its key does not."""
         if words[0] in ("EXPIRE", "PEXPIRE", "EXPIREAT") and words[2] != "-1":
-            return ["EXPIREAT", words[1], str(FAR_S + 9000)]
+            return ["EXPIREAT", words[1], str(DISTANT_FUTURE_S + 9000)]
         return [
-            str(now_s + 1 + int(word) % 3) if word.isdecimal() and int(word) >= FAR_S else word
+            str(now_s + 1 + int(word) % 3) if word.isdecimal() and int(word) >= DISTANT_FUTURE_S else word
             for word in words
         ]
 
     async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             callers = [nodes.caller(name) for name in nodes.names]
-            first_s = nodes.lives["n1"].clock.wall_ms() // 1000 + 1
+            first_s = nodes.running["n1"].clock.wall_ms() // 1000 + 1
             for now_s in range(first_s, first_s + 60):
-                await nodes.pass_s((1000 * now_s - nodes.lives["n1"].clock.wall_ms()) / 1000 + 0.001)
+                await nodes.pass_s((1000 * now_s - nodes.running["n1"].clock.wall_ms()) / 1000 + 0.001)
                 for key in walk.keys:
                     for field, when in zip(
                         "abcd", call_redis("HEXPIRETIME", key, "FIELDS", "4", *"abcd"), strict=True
@@ -104,7 +104,7 @@ def test_random_walk_with_expiring_fields_matches_redis(redis: Redis, bucket: st
                 for words, reply in zip(block, replies, strict=True):
                     assert comparable(words, reply) == comparable(words, call_redis(*words)), (words, block)
 
-    with patch("sadik.sim.runtime.outside.EPOCH_MS", 1000 * FAR_S):
+    with patch("sadik.sim.runtime.outside.EPOCH_MS", 1000 * DISTANT_FUTURE_S):
         run(scenario())
 
 
@@ -124,7 +124,7 @@ def test_expiry_of_a_key_is_cleared_when_its_last_field_expires(lines: str, writ
             call = nodes.caller("n1")
             await call.run("alone", [line.split() for line in lines.split("|")])
             assert await call("TTL", "h") > 0
-            nodes.lives["n1"].clock.offset_ms += 1000
+            nodes.running["n1"].clock.offset_ms += 1000
             assert await call("SCAN", 0) == ["0", []]
             assert await call.pipeline([[write, "h", "c", 1], ["TTL", "h"], ["HKEYS", "h"]]) == [1, -1, ["c"]]
 
@@ -138,8 +138,8 @@ def test_long_commands_run_in_parts(sadik: Harness) -> None:
     assert decode(sadik("HSETEX", "h", "FNX", "FIELDS", len(names), *pairs)) == 0
     assert b"at most" in sadik("HSETEX", "h", "FIELDS", len(names) + 1, *pairs, "n" * 70_000, "v")
     assert decode(sadik("HLEN", "h")) == 1
-    assert decode(sadik("HSETEX", "h", "EXAT", FAR_S, "FIELDS", len(names), *pairs)) == 1
-    assert decode(sadik("HEXPIRETIME", "h", "FIELDS", len(names), *names)) == [FAR_S] * len(names)
+    assert decode(sadik("HSETEX", "h", "EXAT", DISTANT_FUTURE_S, "FIELDS", len(names), *pairs)) == 1
+    assert decode(sadik("HEXPIRETIME", "h", "FIELDS", len(names), *names)) == [DISTANT_FUTURE_S] * len(names)
     assert decode(sadik("HEXPIRE", "h", 0, "FIELDS", len(names), *names)) == [2] * len(names)
     assert decode(sadik("EXISTS", "h")) == 0
 
@@ -227,11 +227,11 @@ def test_clock_skew_causes_no_quorum_read_of_the_whole_collection() -> None:
             ahead, call = nodes.caller("n1"), nodes.caller("n2")
             await call.pipeline([["HSET", "h", "a", 1, "b", 1], ["HPEXPIRE", "h", 300, "FIELDS", 1, "a"]])
             assert [await ahead("HLEN", "h"), await call("HLEN", "h")] == [2, 2]
-            nodes.lives["n1"].clock.offset_ms += 400
+            nodes.running["n1"].clock.offset_ms += 400
             with patch.object(CollectionReader, "_quorum_read", side_effect=AssertionError):
                 for _ in range(4):
                     assert [await ahead("HLEN", "h"), await call("HLEN", "h")] == [1, 2]
-            nodes.lives["n1"].clock.offset_ms -= 400
+            nodes.running["n1"].clock.offset_ms -= 400
             assert await ahead("HLEN", "h") == 2
 
     run(scenario())
@@ -243,7 +243,7 @@ def test_strongly_consistent_bucket_removes_a_field_before_reporting_it_as_expir
         async with serving(1, "exact") as nodes:
             call = nodes.caller("n1")
             assert await call("HSETEX", "h", "PX", 300, "FIELDS", 1, "a", 1) == 1
-            nodes.lives["n1"].clock.offset_ms += 400
+            nodes.running["n1"].clock.offset_ms += 400
             assert await call(*read.split()) == 0
             assert fields_at(nodes, "n1") == []
 
@@ -255,9 +255,9 @@ def test_timestamps_ahead_of_the_clock_keep_the_expiry_of_a_counter(bucket: str)
     async def scenario() -> None:
         async with serving(1, bucket) as nodes:
             call = nodes.caller("n1")
-            nodes.lives["n1"].clock.offset_ms += 400
+            nodes.running["n1"].clock.offset_ms += 400
             await call.pipeline([["HINCRBY", "h", "a", 5], ["HSET", "h", "b", 5]])
-            nodes.lives["n1"].clock.offset_ms -= 400
+            nodes.running["n1"].clock.offset_ms -= 400
             assert await call("HPEXPIRE", "h", 100, "FIELDS", 2, "a", "b") == [1, 1]
             assert [await call("HINCRBY", "h", name, 1) for name in "abab"] == [6, 6, 7, 7]
             await nodes.pass_s(0.1)

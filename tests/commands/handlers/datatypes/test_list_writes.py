@@ -149,7 +149,7 @@ def test_a_coordinator_that_has_missed_pushes_and_pops_learns_of_them_first():
             await clients["n1"].call(b"RPUSH", key, b"a", b"b")
             await clients["n1"].call(b"LLEN", key)
             stop_dropping = cluster.deafen("n1")
-            async with cluster.aside("n1"):
+            async with cluster.demoting("n1"):
                 assert await clients["n2"].call(b"LPOP", key) == bulk(b"a")
                 assert await clients["n2"].call(b"RPUSH", key, b"c") == b":2\r\n"
             stop_dropping()

@@ -27,7 +27,7 @@ def small_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def has_cleared_at(nodes: Nodes, key: str) -> bool:
-    stored = [nodes.holds(name, key.encode()) for name in nodes.lives]
+    stored = [nodes.holds(name, key.encode()) for name in nodes.running]
     return any(typed.look(version_set, 0, 0).cleared_at for version_set in stored if version_set)
 
 

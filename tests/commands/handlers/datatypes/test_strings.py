@@ -6,7 +6,7 @@ import pytest
 
 from tests.api.resp_harness import Harness, decode, values_of
 from tests.api.resp_node import OK
-from tests.commands.messages import spoil
+from tests.commands.messages import corrupt_record
 from tests.node.cluster import Cluster, run
 
 
@@ -26,7 +26,7 @@ def test_an_unreadable_record_is_an_error_until_it_is_overwritten() -> None:
         async with Cluster(1) as cluster:
             client = cluster.connect("n1")
             assert await client.call(b"SET", b"k", b"old") == OK
-            spoil(cluster, "n1", cluster.digest(b"k"))
+            corrupt_record(cluster, "n1", cluster.digest(b"k"))
             for line in (b"GET k", b"DEL k", b"SETNX k v", b"TTL k", b"MGET j k"):
                 assert (await client.call(*line.split())).startswith(b"-CORRUPT "), line
             assert await client.call(b"SET", b"k", b"v") == OK

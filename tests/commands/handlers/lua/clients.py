@@ -26,9 +26,9 @@ def sender(cluster: Cluster, name: str) -> Callable[..., Awaitable[Any]]:
 
 def limit_time(cluster: Cluster, script_max_ms: int) -> None:
     """Set the script timeout. Call this before any client connects."""
-    for life in cluster.lives.values():
-        config = life.node.config
-        life.node.config = replace(config, resp=replace(config.resp, script_max_ms=script_max_ms))
+    for instance in cluster.running.values():
+        config = instance.node.config
+        instance.node.config = replace(config, resp=replace(config.resp, script_max_ms=script_max_ms))
 
 
 def flat(pairs: Iterable[tuple[Any, Any]]) -> list[Any]:

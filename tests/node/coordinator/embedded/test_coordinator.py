@@ -117,7 +117,7 @@ def test_already_merged_set_is_acknowledged_only_once_it_is_synced() -> None:
             )
             item = (cluster.digest(b"k"), b"\x010\x00\x01k", newer)
             replica_node = cluster.node("n2")
-            cluster.lives["n2"].worker.delay_s = 0.5
+            cluster.running["n2"].worker.delay_s = 0.5
             replica_node.store.merge_items([item])
             assert replica_node.sync.pending(replica_node.store.ticket_last)
             assert await push(cluster.node("n1").peers, NodeId("n2"), [item], "exchange") == b"\0"
@@ -166,7 +166,7 @@ def test_a_write_after_a_read_is_newer_than_what_was_read() -> None:
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            cluster.lives["n2"].clock.offset_ms = 300
+            cluster.running["n2"].clock.offset_ms = 300
             await cluster.isolate("n1", "n2")
             assert (await cluster.set("n2", b"k", b"ahead")).ok
             forget_hints(cluster, "n2")

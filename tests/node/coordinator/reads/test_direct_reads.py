@@ -25,8 +25,8 @@ def foreign_keys(cluster):
 def count_reads(cluster):
     """Returns a list that gets an item for each READS message."""
     messages = []
-    for life in cluster.lives.values():
-        differences = life.node.batches.quorums.differences
+    for instance in cluster.running.values():
+        differences = instance.node.batches.quorums.differences
         differences.merge_reply = lambda *given, merge=differences.merge_reply: (
             messages.append(1) or merge(*given)
         )

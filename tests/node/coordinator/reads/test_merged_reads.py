@@ -12,7 +12,7 @@ from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import bulk, command
 from tests.node.cluster import BUCKET, GET, Cluster, run
 from tests.node.cluster import SET as SET_KIND
-from tests.node.faults import put_behind, recent_stamp
+from tests.node.faults import put_behind, recent_timestamp
 from tests.node.histories import answers_of
 
 
@@ -41,9 +41,9 @@ def test_a_read_before_an_increment_sees_the_known_sum_and_what_others_have_adde
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             (key,) = cluster.keys_of(["n1"])
-            value = typed.increment(b"", 0, 7, recent_stamp(cluster), 41 * 10**17)
+            value = typed.increment(b"", 0, 7, recent_timestamp(cluster), 41 * 10**17)
             cluster.put("n1", key, value)
-            put_behind(cluster, key, typed.increment(value, 0, 8, recent_stamp(cluster) + 1, 5 * 10**17))
+            put_behind(cluster, key, typed.increment(value, 0, 8, recent_timestamp(cluster) + 1, 5 * 10**17))
             client = cluster.connect("n1")
             client.send(command(b"GET", key) + command(b"INCR", key))
             assert await client.wait(2) == [bulk(b"46"), b":47\r\n"]
@@ -61,7 +61,7 @@ def test_node_that_missed_the_recreation_of_a_hash_reads_and_writes_the_new_one(
                 await client.call(b"HSET", key, b"old", b"v")
             await cluster.wait_until(cluster.equal)
             resume_merges = cluster.deafen("n1")
-            cluster.lives["n2"].clock.offset_ms = 300
+            cluster.running["n2"].clock.offset_ms = 300
             for key in (b"written", b"read"):
                 await other.call(b"DEL", key)
                 await other.call(b"HSET", key, b"new", b"v")
@@ -78,11 +78,11 @@ def test_counter_that_a_stale_node_took_for_absent_keeps_its_sum() -> None:
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            counter = typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17)
+            counter = typed.increment(b"", 0, 7, recent_timestamp(cluster), 5 * 10**17)
             put_behind(cluster, b"k", counter)
             client = cluster.connect("n1")
             assert (await client.call(b"HSET", b"k", b"f", b"v")).startswith(b"-WRONGTYPE")
-            later = typed.increment(counter, 0, 7, recent_stamp(cluster) + 1, 10**17)
+            later = typed.increment(counter, 0, 7, recent_timestamp(cluster) + 1, 10**17)
             cluster.put("n3", b"k", versions.merge(cluster.holds("n3", b"k"), later))
             assert (await cluster.get("n1", b"k", r=3)).value == b"6"
 
@@ -94,7 +94,9 @@ def test_delete_is_not_repeated_because_of_a_later_write_in_its_batch() -> None:
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), versions.TOMBSTONE))
+            put_behind(
+                cluster, b"k", versions.event(b"", (), 7, recent_timestamp(cluster), versions.TOMBSTONE)
+            )
             client = cluster.connect("n1")
             client.send(command(b"DEL", b"k") + command(b"SET", b"k", b"new"))
             assert await client.wait(2) == [b":0\r\n", b"+OK\r\n"]
@@ -111,11 +113,13 @@ def test_delete_counts_a_value_that_is_concurrent_with_a_newer_tombstone(word, d
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             (key,) = cluster.keys_of(["n1"])
-            value = versions.event(b"", (), 7, recent_stamp(cluster), 0, 0, -1, b"", b"v")
+            value = versions.event(b"", (), 7, recent_timestamp(cluster), 0, 0, -1, b"", b"v")
             seen = versions.decode(value)[0] if delete_has_seen_it else ()
             cluster.put("n1", key, value)
             put_behind(
-                cluster, key, versions.event(value, seen, 8, recent_stamp(cluster) + 1, versions.TOMBSTONE)
+                cluster,
+                key,
+                versions.event(value, seen, 8, recent_timestamp(cluster) + 1, versions.TOMBSTONE),
             )
             assert await cluster.connect("n1").call(word, key) == reply
             await cluster.pass_s(0.1)
@@ -147,9 +151,9 @@ def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_alr
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             (key,) = cluster.keys_of(["n1"])
-            value = typed.increment(b"", 0, 7, recent_stamp(cluster), 41 * 10**17)
+            value = typed.increment(b"", 0, 7, recent_timestamp(cluster), 41 * 10**17)
             cluster.put("n1", key, value)
-            put_behind(cluster, key, typed.increment(value, 0, 8, recent_stamp(cluster) + 1, 5 * 10**17))
+            put_behind(cluster, key, typed.increment(value, 0, 8, recent_timestamp(cluster) + 1, 5 * 10**17))
             for name in ("n2", "n3"):
                 merge_first(cluster, name)
             client, commands = (
@@ -263,7 +267,7 @@ def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
             await cluster.node("n1").bucket_changes.set_properties(
                 BUCKET, BucketProperties(updates="anywhere")
             )
-            ahead = recent_stamp(cluster) + (300 << 16)
+            ahead = recent_timestamp(cluster) + (300 << 16)
             put_behind(cluster, b"k", versions.event(b"", (), 7, ahead, versions.TOMBSTONE))
             assert await cluster.connect("n1").call(b"INCR", b"k") == b":1\r\n"
             assert (await cluster.get("n2", b"k", r=3)).value == b"1"

@@ -21,7 +21,7 @@ from tests.api.resp_node import command
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.cluster import GET, Cluster, run
 from tests.node.cluster import SET as SET_KIND
-from tests.node.faults import put_behind, recent_stamp
+from tests.node.faults import put_behind, recent_timestamp
 
 SET = versions.event(b"", (), 7, 1 << 20, 0, 0, -1, b"", b"value")
 
@@ -60,7 +60,7 @@ def test_read_does_not_restore_an_expired_value_that_one_replica_has_removed() -
         async with Cluster(3) as cluster:
             assert (
                 await cluster.update(
-                    "n1", b"k", lambda record: record.put(b"v", cluster.lives["n1"].clock.wall_ms() + 10)
+                    "n1", b"k", lambda record: record.put(b"v", cluster.running["n1"].clock.wall_ms() + 10)
                 )
                 is None
             )
@@ -120,12 +120,12 @@ def test_key_of_an_existing_collection_is_repaired_along_with_its_elements() -> 
 def test_a_value_is_not_repaired_in_the_millisecond_in_which_it_expires() -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            end_ms = cluster.lives["n1"].clock.wall_ms() + 100
+            end_ms = cluster.running["n1"].clock.wall_ms() + 100
             assert await cluster.update("n1", b"k", lambda record: record.put(b"v", end_ms)) is None
             await cluster.wait_until(cluster.equal)
             cluster.put("n1", b"k", b"")
-            for life in cluster.lives.values():
-                life.clock.offset_ms += end_ms - life.clock.wall_ms()
+            for instance in cluster.running.values():
+                instance.clock.offset_ms += end_ms - instance.clock.wall_ms()
             assert (await cluster.get("n1", b"k")).value is None
             assert cluster.holds("n1", b"k") == b""
 
@@ -138,7 +138,7 @@ def test_a_read_is_stale_only_if_it_has_missed_a_write_of_an_earlier_millisecond
 ) -> None:
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            timestamp = (cluster.lives["n1"].clock.wall_ms() << 16) - earlier
+            timestamp = (cluster.running["n1"].clock.wall_ms() << 16) - earlier
             cluster.put("n2", b"k", versions.event(b"", (), 7, timestamp, payload=b"v"))
             assert (await cluster.get("n1", b"k", r=1)).value is None
             await cluster.pass_s(0.01)
@@ -152,7 +152,9 @@ def test_read_after_the_first_write_of_a_batch_repairs_nothing() -> None:
 
     async def scenario() -> None:
         async with Cluster(3) as cluster:
-            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"theirs"))
+            put_behind(
+                cluster, b"k", versions.event(b"", (), 7, recent_timestamp(cluster), payload=b"theirs")
+            )
             replies = await cluster.answer(
                 cluster.submit("n1", [(SET_KIND, b"k", b"ours"), (GET, b"k", b"")])
             )

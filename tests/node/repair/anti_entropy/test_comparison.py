@@ -18,15 +18,15 @@ from sadik.node.repair.anti_entropy import comparison as comparison
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.messages import Begun
 from tests.node.exchange_sides import (
-    STAMP,
+    BASE_TIMESTAMP,
+    DirectExchange,
     Side,
-    Talk,
     address,
     deleted,
     mutations,
     name_of,
-    one,
     seen_only,
+    single_value,
     value,
     varied,
 )
@@ -39,7 +39,7 @@ events = st.tuples(
     st.sampled_from([b"two", b"three"]),
     st.integers(0, KEYS - 1),
     st.integers(1, 3),
-    st.sampled_from([one, deleted, seen_only]),
+    st.sampled_from([single_value, deleted, seen_only]),
 )
 
 
@@ -57,7 +57,7 @@ def test_two_stores_with_differences_converge_in_one_exchange(history: list[tupl
         for bucket in (b"two", b"three")
         for key in range(KEYS)
     ]
-    progress = Talk(left, right).run()
+    progress = DirectExchange(left, right).run()
     after = [
         (left.get(key, bucket), right.get(key, bucket))
         for bucket in (b"two", b"three")
@@ -70,7 +70,7 @@ def test_two_stores_with_differences_converge_in_one_exchange(history: list[tupl
         assert [versions.fingerprint(bytes(16), end or b"") for end in (my_end, their_end)] == [expected] * 2
     assert (left.roots(2), left.roots(3)) == (right.roots(2), right.roots(3))
     assert progress.keys_moving == progress.keys_refused == 0
-    reverse = Talk(right, left)
+    reverse = DirectExchange(right, left)
     assert reverse.run().keys_repaired == 0
     assert not reverse.pauses
 
@@ -81,7 +81,7 @@ def test_equal_stores_exchange_only_their_roots() -> None:
     left, right = Side(1, partition_bits=10), Side(2, partition_bits=10)
     for side in (left, right):
         side.fill(range(5000))
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     progress = exchange.run()
     assert progress.partitions_total == progress.partitions_done == 1024
     assert progress.keys_compared == progress.keys_repaired == exchange.pauses == 0
@@ -90,7 +90,7 @@ def test_equal_stores_exchange_only_their_roots() -> None:
 
 
 def test_empty_stores_have_nothing_to_compare() -> None:
-    exchange = Talk(Side(1), Side(2))
+    exchange = DirectExchange(Side(1), Side(2))
     assert exchange.run().partitions_total == 0
     assert len(exchange.payloads) == 2
 
@@ -101,7 +101,7 @@ def test_wiped_replica_is_refilled_by_either_side() -> None:
         full, wiped = Side(1), Side(2)
         full.fill(range(3000))
         initiator, responder = (wiped, full) if wiped_initiates else (full, wiped)
-        progress = Talk(initiator, responder).run()
+        progress = DirectExchange(initiator, responder).run()
         assert wiped.contents() == full.contents()
         assert progress.keys_repaired == progress.keys_compared == 3000
         assert wiped.roots() == full.roots()
@@ -112,10 +112,10 @@ def test_only_differing_keys_are_transferred() -> None:
     left, right = Side(1), Side(2)
     for side in (left, right):
         side.fill(range(3000))
-    left.put(5, one(2, 9000))
-    right.put(6, one(3, 9000))
+    left.put(5, single_value(2, 9000))
+    right.put(6, single_value(3, 9000))
     left.lose(7)
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     progress = exchange.run()
     assert progress.keys_repaired == 3
     assert progress.keys_compared < 20
@@ -128,13 +128,13 @@ def test_write_in_flight_is_not_repaired() -> None:
     """It differs in the first comparison and has arrived by the second, whether of roots or of keys."""
     for pause in (0, 1):
         left, right = Side(1), Side(2)
-        left.put(1, one(1, 1))
+        left.put(1, single_value(1, 1))
 
         def arrive(count: int, right: Side = right, pause: int = pause) -> None:
             if count == pause:
-                right.put(1, one(1, 1))
+                right.put(1, single_value(1, 1))
 
-        exchange = Talk(left, right)
+        exchange = DirectExchange(left, right)
         exchange.on_pause = arrive
         progress = exchange.run()
         assert progress.keys_repaired == 0
@@ -146,22 +146,22 @@ def test_key_written_on_both_sides_is_skipped_but_a_lagging_key_is_repaired() ->
     """A key does not change on a lagging replica, however often the other replica writes it."""
     left, right = Side(1), Side(2)
     for key in (1, 2, 3):
-        left.put(key, one(1, 1))
+        left.put(key, single_value(1, 1))
 
     def busy(count: int) -> None:
         if count == 1:
-            left.put(1, one(1, 3))
-            right.put(1, one(1, 2))
-            left.put(2, one(1, 3))
-            right.put(3, one(2, 3))
+            left.put(1, single_value(1, 3))
+            right.put(1, single_value(1, 2))
+            left.put(2, single_value(1, 3))
+            right.put(3, single_value(2, 3))
 
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     exchange.on_pause = busy
     progress = exchange.run()
     assert (progress.keys_moving, progress.keys_repaired) == (1, 2)
     assert left.get(1) != right.get(1)
-    assert left.get(2) == right.get(2) == one(1, 3)
-    assert left.get(3) == right.get(3) == versions.merge(one(1, 1), one(2, 3))
+    assert left.get(2) == right.get(2) == single_value(1, 3)
+    assert left.get(3) == right.get(3) == versions.merge(single_value(1, 1), single_value(2, 3))
 
 
 def test_unreadable_record_is_fetched_from_the_peer_and_never_sent() -> None:
@@ -174,10 +174,10 @@ def test_unreadable_record_is_fetched_from_the_peer_and_never_sent() -> None:
     for side in (left, right):
         side.trees.rebuild()
         side.build()
-    progress = Talk(left, right).run()
+    progress = DirectExchange(left, right).run()
     assert [(left.get(key), right.get(key)) for key in (1, 2, 3)] == [
-        (one(1, 1), one(1, 1)),
-        (one(1, 2), one(1, 2)),
+        (single_value(1, 1), single_value(1, 1)),
+        (single_value(1, 2), single_value(1, 2)),
         (None, None),
     ]
     assert progress.keys_repaired == 2
@@ -190,13 +190,13 @@ def test_undetected_corruption_causes_no_difference_and_is_repaired_once_found()
     for side in (left, right):
         side.fill(range(20_000))
     left.engine.corrupt = {address(1)}
-    assert Talk(left, right).run().keys_compared == 0
+    assert DirectExchange(left, right).run().keys_compared == 0
     leaf = int.from_bytes(address(1), "big") >> (128 - 10)
     neighbour = next(
         key for key in range(2, 20_000) if int.from_bytes(address(key), "big") >> (128 - 10) == leaf
     )
-    right.put(neighbour, one(5, 50_000))
-    assert Talk(left, right).run().keys_repaired == 2
+    right.put(neighbour, single_value(5, 50_000))
+    assert DirectExchange(left, right).run().keys_repaired == 2
     assert left.get(1) == right.get(1)
     assert left.get(neighbour) == right.get(neighbour)
 
@@ -209,11 +209,11 @@ def test_unbuilt_partitions_are_skipped_and_reported() -> None:
         unbuilt = left if unbuilt_initiates else right
         unbuilt.trees.rebuild()
         unbuilt.trees.update(3, 0, b"", b"", b"")
-        progress = Talk(left, right).run()
+        progress = DirectExchange(left, right).run()
         assert (progress.unbuilt, progress.partitions_done, progress.partitions_total) == (8, 8, 8)
         assert progress.keys_compared == 0
         unbuilt.build()
-        assert Talk(left, right).run().keys_repaired == 100
+        assert DirectExchange(left, right).run().keys_repaired == 100
 
 
 def test_tree_rebuild_during_an_exchange_ends_the_descent() -> None:
@@ -230,17 +230,17 @@ def test_tree_rebuild_during_an_exchange_ends_the_descent() -> None:
                 sides[index].trees.rebuild()
             return reply
 
-        exchange = Talk(*sides)
+        exchange = DirectExchange(*sides)
         exchange.distort = rebuild_trees
         assert exchange.run().keys_compared == 0
         sides[index].build()
-        assert Talk(*sides).run().keys_repaired == 300
+        assert DirectExchange(*sides).run().keys_repaired == 300
 
 
 def test_layout_change_ends_the_exchange() -> None:
     left, right = Side(1), Side(2)
     left.fill(range(10))
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
 
     def change(reply: bytes) -> bytes:
         right.layout += 1
@@ -255,7 +255,7 @@ def test_layout_change_ends_the_exchange() -> None:
 def test_only_shared_partitions_are_compared() -> None:
     left, right = Side(1), Side(2)
     left.fill(range(200))
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     exchange.shared = lambda n: [2, 5] if n == 3 else []
     exchange.run()
     assert {key[0] >> 5 for key in right.contents()} == {2, 5}
@@ -266,8 +266,8 @@ def test_purgeable_tombstones_are_not_replicated_back() -> None:
     left, right = Side(1), Side(2)
     old = deleted(1, 1)
     left.put(1, old)
-    left.put(2, versions.merge(old, one(2, 2)))
-    right.put(2, one(2, 2))
+    left.put(2, versions.merge(old, single_value(2, 2)))
+    right.put(2, single_value(2, 2))
 
     def pruned(name: bytes, stored: bytes) -> bytes:
         entries, values = versions.decode(stored)
@@ -275,10 +275,10 @@ def test_purgeable_tombstones_are_not_replicated_back() -> None:
         return versions.encode([entry for entry in entries if entry[0] != 1], live) if live else b""
 
     left.without_purgeable = right.without_purgeable = pruned
-    assert Talk(left, right).run().keys_repaired == 0
-    assert Talk(right, left).run().keys_repaired == 0
+    assert DirectExchange(left, right).run().keys_repaired == 0
+    assert DirectExchange(right, left).run().keys_repaired == 0
     assert right.get(1) == b""
-    assert right.get(2) == one(2, 2)
+    assert right.get(2) == single_value(2, 2)
 
 
 @pytest.mark.parametrize("asks", ["who has the value", "who has the delete"])
@@ -287,8 +287,8 @@ def test_purgeable_tombstone_still_supersedes_a_value_on_the_other_replica(asks:
     both compared and merged without their purgeable tombstones, the old value survived and was offered to the
     other replicas forever."""
     left, right = Side(1), Side(2)
-    left.put(1, one(1, 1))
-    right.put(1, versions.merge(one(1, 1), deleted(1, 2)))
+    left.put(1, single_value(1, 1))
+    right.put(1, versions.merge(single_value(1, 1), deleted(1, 2)))
 
     def pruned(name: bytes, stored: bytes) -> bytes:
         entries, values = versions.decode(stored)
@@ -297,9 +297,9 @@ def test_purgeable_tombstone_still_supersedes_a_value_on_the_other_replica(asks:
 
     left.without_purgeable = right.without_purgeable = pruned
     sides = (left, right) if asks == "who has the value" else (right, left)
-    assert Talk(*sides).run().keys_repaired == 1
+    assert DirectExchange(*sides).run().keys_repaired == 1
     assert pruned(b"", left.get(1)) == pruned(b"", right.get(1)) == b""
-    assert Talk(*sides).run().keys_repaired == 0
+    assert DirectExchange(*sides).run().keys_repaired == 0
 
 
 def test_messages_are_bounded() -> None:
@@ -307,7 +307,7 @@ def test_messages_are_bounded() -> None:
     left, right = Side(1, partition_bits=6), Side(2, partition_bits=6)
     left.fill(range(3000))
     right.fill(range(3000, 6000))
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     exchange.run()
     assert left.contents() == right.contents()
     assert len(left.contents()) == 6000
@@ -321,11 +321,11 @@ def test_large_values_are_sent_in_bounded_packets() -> None:
     left, right = Side(1), Side(2)
     big, huge = bytes(300_000), bytes(2_000_000)
     for key in range(10):
-        left.put(key, one(1, 1, big))
-        right.put(key + 20, one(1, 1, big))
-    left.put(11, one(1, 1, huge))
-    right.put(31, one(1, 1, huge))
-    exchange = Talk(left, right)
+        left.put(key, single_value(1, 1, big))
+        right.put(key + 20, single_value(1, 1, big))
+    left.put(11, single_value(1, 1, huge))
+    right.put(31, single_value(1, 1, huge))
+    exchange = DirectExchange(left, right)
     exchange.run()
     assert left.contents() == right.contents()
     assert len(left.contents()) == 22
@@ -339,7 +339,7 @@ def test_repair_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(comparison, "CANDIDATES_MAX", 100)
     left, right = Side(1), Side(2)
     left.fill(range(2000))
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     assert exchange.run().keys_repaired == 2000
     assert exchange.pauses > 3
 
@@ -347,14 +347,14 @@ def test_repair_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_refused_version_sets_are_counted_and_do_not_end_the_exchange() -> None:
     """A timestamp from the future is never merged, but the other keys are."""
     left, right = Side(1), Side(2)
-    left.put(1, one(1, 1))
-    future = versions.encode([(1, STAMP << 2)], [value(1, 0)._replace(stamp=STAMP << 2)])
+    left.put(1, single_value(1, 1))
+    future = versions.encode([(1, BASE_TIMESTAMP << 2)], [value(1, 0)._replace(stamp=BASE_TIMESTAMP << 2)])
     left.engine.put(address(2), name_of(2), future, left.buckets.get(b"three").space)
     left.trees.rebuild()
     left.build()
-    assert Talk(left, right).run().keys_refused == 1
-    assert Talk(right, left).run().keys_refused == 1
-    assert (right.get(1), right.get(2)) == (one(1, 1), b"")
+    assert DirectExchange(left, right).run().keys_refused == 1
+    assert DirectExchange(right, left).run().keys_refused == 1
+    assert (right.get(1), right.get(2)) == (single_value(1, 1), b"")
 
 
 # Invalid replies.
@@ -362,7 +362,7 @@ def test_refused_version_sets_are_counted_and_do_not_end_the_exchange() -> None:
 
 @pytest.mark.parametrize("copies", ["", "x", "b=1,a=1", "a=99"])
 def test_invalid_replication_factor_is_a_protocol_error(copies: str) -> None:
-    exchange = Talk(Side(1), Side(2))
+    exchange = DirectExchange(Side(1), Side(2))
     exchange.distort = lambda reply: encode(Begun("", [copies]))
     with pytest.raises(ProtocolError, match="invalid replication factor"):
         exchange.run()
@@ -375,7 +375,7 @@ Distortion = Callable[[bytes], bytes]
 @given(st.integers(0, 9), st.data())
 def test_garbage_in_a_reply_raises_only_protocol_errors(at: int, data: st.DataObject) -> None:
     left, right = varied()
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     replies = 0
 
     def distort(reply: bytes) -> bytes:
@@ -390,5 +390,5 @@ def test_garbage_in_a_reply_raises_only_protocol_errors(at: int, data: st.DataOb
     # Nothing malformed was merged, and the next exchange repairs the rest.
     left.build()
     right.build()
-    Talk(left, right).run()
+    DirectExchange(left, right).run()
     assert left.contents() == right.contents()

@@ -9,7 +9,7 @@ import msgspec
 from sadik.comms.messages import encode
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.messages import Keys, decode_exchange_request
-from tests.node.exchange_sides import Side, Talk, address, packed_uint32
+from tests.node.exchange_sides import DirectExchange, Side, address, packed_uint32
 
 
 def test_wrong_trees_are_corrected_when_their_keys_are_listed() -> None:
@@ -20,11 +20,11 @@ def test_wrong_trees_are_corrected_when_their_keys_are_listed() -> None:
     correct_roots = left.roots()
     for key in range(0, 300, 3):
         right.trees.update(3, 1, address(key), array("Q", [77]), array("Q", [0]))
-    progress = Talk(left, right).run()
+    progress = DirectExchange(left, right).run()
     assert (progress.keys_repaired, progress.keys_compared > 0) == (0, True)
     assert right.trees.statistics().corrected > 0
     assert left.roots() == right.roots() == correct_roots
-    assert Talk(left, right).run().keys_compared == 0
+    assert DirectExchange(left, right).run().keys_compared == 0
 
 
 def test_no_more_large_values_are_read_than_fit_in_a_packet() -> None:
@@ -33,7 +33,7 @@ def test_no_more_large_values_are_read_than_fit_in_a_packet() -> None:
     first.fill(range(20), payload)
     read_key, read, sums = first.local_replica.read_key, [0], []
     first.local_replica.read_key = lambda key: (read.append(len((held := read_key(key)).full)), held)[1]  # type: ignore
-    exchange = Talk(first, second)
+    exchange = DirectExchange(first, second)
 
     def count(reply: bytes) -> bytes:
         sums.append(sum(read))

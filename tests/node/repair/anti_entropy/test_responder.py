@@ -13,7 +13,7 @@ from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, Unavailable
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.messages import Keys, Nodes, Roots, Sets, decode_exchange_request
-from tests.node.exchange_sides import Side, Talk, mutations, packed_uint32, varied
+from tests.node.exchange_sides import DirectExchange, Side, mutations, packed_uint32, varied
 
 
 def test_different_layouts_or_buckets_are_not_compared() -> None:
@@ -23,7 +23,7 @@ def test_different_layouts_or_buckets_are_not_compared() -> None:
         left.fill(range(10))
         setattr(right, change, 8 if change == "layout" else b"others")
         with pytest.raises(Unavailable, match="different"):
-            Talk(left, right).run()
+            DirectExchange(left, right).run()
         assert not right.contents()
 
 
@@ -31,10 +31,10 @@ def test_different_layouts_or_buckets_are_not_compared() -> None:
 @given(st.data())
 def test_garbage_in_a_request_raises_only_protocol_errors(data: st.DataObject) -> None:
     left, right = varied()
-    exchange = Talk(left, right)
+    exchange = DirectExchange(left, right)
     exchange.run()
     left, right = varied()
-    request = data.draw(st.sampled_from(exchange.questions))
+    request = data.draw(st.sampled_from(exchange.requests))
     with contextlib.suppress(ProtocolError):
         right.answers.answer(decode_exchange_request(mutations(request, data)))
     assert right.get(3) is None

@@ -13,8 +13,8 @@ from sadik.node.repair.anti_entropy.rounds import ERRORS_KEPT
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.exchange_sides import (
     ExchangeCluster,
-    one,
     run,
+    single_value,
 )
 
 
@@ -26,7 +26,7 @@ def test_rounds_make_all_replicas_equal() -> None:
         first, second, third = cluster.names
         cluster.sides[first].fill(range(100))
         cluster.sides[second].fill(range(50, 150))
-        cluster.sides[third].put(7, one(9, 9))
+        cluster.sides[third].put(7, single_value(9, 9))
 
         def done() -> bool:
             return all(service.statistics().rounds >= 2 for service in cluster.services.values())

@@ -33,7 +33,7 @@ async function work(jobs) {
   return { runs: numbers.length, different: new Set(numbers).size };
 }
 
-const STORIES = {
+const SCENARIO_TESTS = {
   async plain() {
     await add(count);
     return work(count);
@@ -55,14 +55,14 @@ const STORIES = {
     return { different: new Set((await queue.getJobs()).map((job) => job.id)).size };
   },
   async clean() {
-    await STORIES.plain();
+    await SCENARIO_TESTS.plain();
     await add(count);
     await sleep(10);
     const [completed, waiting] = [await queue.clean(0, 0, "completed"), await queue.clean(0, 0, "wait")];
     return { cleaned: [completed.length, waiting.length] };
   },
   async obliterate() {
-    await STORIES.plain();
+    await SCENARIO_TESTS.plain();
     await add(count);
     await add(count, { delay: 3_600_000 });
     await queue.obliterate();
@@ -71,7 +71,7 @@ const STORIES = {
 };
 
 async function main() {
-  const found = await STORIES[story]();
+  const found = await SCENARIO_TESTS[story]();
   const counts = Object.entries(await queue.getJobCounts()).filter(([, jobs]) => jobs > 0);
   console.log(JSON.stringify({ ...found, left: Object.fromEntries(counts) }));
   await queue.close();

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 
-from tests.api.http.exact_nodes import ask, fits, send
-from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster, replicas_of
+from tests.api.http.socketless import ask, fits, send
+from tests.features.consistent.harness import at_rest, bucket_at, call, replicas_of, strong_cluster
 from tests.node.cluster import Cluster, run
 
 LINES = {"Content-Type": "application/x-ndjson"}
@@ -48,7 +48,7 @@ def test_bucket_is_converted_to_strong_consistency_and_back():
 
 def test_fast_read_is_marked_as_possibly_stale():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, _, last = replicas_of(cluster, b"k")
             await ask(cluster, leader, "PUT", "/v1/kv/0/k", None, b"old")
             await at_rest(cluster)
@@ -81,7 +81,7 @@ CHANGES = {
 
 def test_types_are_changed_and_read_through_any_node():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             for writer in cluster.names:
                 for route, (change, member, expected) in CHANGES.items():
                     target = f"/v1/{route}/0/{route}"
@@ -106,7 +106,7 @@ async def exported(cluster, name, bucket):
 
 def test_lines_are_exported_from_and_imported_into_a_strong_bucket():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             for route, (change, _, _) in CHANGES.items():
                 await send(cluster, "n1", "POST", f"/v1/{route}/0/{route}", change)
             await ask(cluster, "n1", "PUT", "/v1/kv/0/note", {"Content-Type": "text/plain"}, b"hi")
@@ -134,7 +134,7 @@ async def listed(cluster, name):
 
 def test_pages_have_each_key_once_even_if_a_follower_is_asked():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             keys = sorted(f"k{number}" for number in range(60))
             await call(cluster, "n1", "MSET", *(word for key in keys for word in (key, "v")))
             for name in cluster.names:
@@ -153,7 +153,7 @@ def test_partitioned_leader_refuses_all_reads():
     """One node leads the only partition, and has not yet noticed that it is cut off."""
 
     async def scenario():
-        async with exact_cluster(3, partitions=1) as cluster:
+        async with strong_cluster(3, partitions=1) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             await call(cluster, leader, "SET", "k", "1")
             await call(cluster, leader, "SADD", "s", "a")
@@ -171,7 +171,7 @@ def test_partitioned_leader_refuses_all_reads():
 
 def test_export_waits_for_a_majority_after_the_listing():
     async def scenario():
-        async with exact_cluster(3, partitions=1) as cluster:
+        async with strong_cluster(3, partitions=1) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             await call(cluster, leader, "SET", "k", "1")
             coordinator = cluster.node(leader)

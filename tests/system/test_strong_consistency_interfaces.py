@@ -13,7 +13,7 @@ from sadik.errors import ConditionFailed, InvalidRequest
 from tests.system import browser
 from tests.system.browser import Browser
 from tests.system.cluster_harness import Cluster, wait_until
-from tests.system.dashboard import FAINT, address, click, says
+from tests.system.dashboard import FAINT, address, click, wait_for_text
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(300)]
 
@@ -91,34 +91,34 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
     with Browser(tmp_path) as page:
         page.size(1280, 900)
         page.open(address(first))
-        says(page, "stock has a majority in every partition.", ".health")
+        wait_for_text(page, "stock has a majority in every partition.", ".health")
         page.open(address(first, "#/keys/stock"))
-        says(page, "The bucket is strongly consistent")
+        wait_for_text(page, "The bucket is strongly consistent")
         page.open(address(first, "#/keys/stock/apples"))
-        says(page, "is the partition's leader, with ballot")
+        wait_for_text(page, "is the partition's leader, with ballot")
         assert page.text(".versions").count("sound") == 3
         click(page, "Edit")
         first.request("PUT", "/v1/kv/stock/apples", body=b"4")
         click(page, "Write")
-        says(page, "the value has changed; nothing was done")
+        wait_for_text(page, "the value has changed; nothing was done")
         assert first.request("GET", "/v1/kv/stock/apples")[2] == b"4"
         page.call("Page.reload")
         page.wait("document.querySelector('pre')?.innerText === '4'")
         click(page, "Edit")
         click(page, "Write")
-        says(page, "Saved. The key has one value.")
+        wait_for_text(page, "Saved. The key has one value.")
 
         cluster[1].kill()
         cluster[2].kill()
         page.open(address(first, "#/"))
-        says(page, "stock has no majority in 16 of 16 partitions.", ".health")
+        wait_for_text(page, "stock has no majority in 16 of 16 partitions.", ".health")
         message = "no majority in partitions 0, 1, 2, 3, 4, 5, 6, 7 and 8 more"
-        says(page, message, ".verdict")
+        wait_for_text(page, message, ".verdict")
         assert page.run(FAINT) == []
         # Load the page from scratch, because a reload could run before the URL has changed.
         page.open("about:blank")
         page.open(address(first, "#/keys/stock/apples"))
-        says(page, "The partition has no leader.")
+        wait_for_text(page, "The partition has no leader.")
         ranges = "import('./dashboard/strong.js').then((it) => JSON.stringify(it.strongBuckets(%s, 16)))"
         assert "1, 4–6 and 9" in page.run(ranges % "[{bucket: 'b', without_majority: [1, 4, 5, 6, 9]}]")
         assert [

@@ -11,7 +11,7 @@ from sadik.node.buckets.bucket import ELEMENTS, Conversion, ConversionPhase, Sta
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.storage.memory_engine import MemoryEngine
-from tests.node.exchange_sides import BUCKET, address, name_of, one
+from tests.node.exchange_sides import BUCKET, address, name_of, single_value
 
 COPY = Conversion(7, ConversionPhase.COPYING, 0, "n1", False, b"{}", 1)
 
@@ -28,7 +28,7 @@ def buckets(engine):
 
 def fill(engine, space):
     for part in (space, space | ELEMENTS):
-        engine.put(address(part), name_of(part), one(1, 1), part)
+        engine.put(address(part), name_of(part), single_value(1, 1), part)
     return space
 
 

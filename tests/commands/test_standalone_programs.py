@@ -130,7 +130,7 @@ def test_the_switch_works_while_a_node_is_down_and_survives_restarts():
             assert updates_of(nodes) == {"one"}
             for dead in nodes.names:
                 await nodes.kill(dead)
-                adds = [nodes.caller(name)("EVAL", ADD_JOB, 2, name, "id", "id") for name in nodes.lives]
+                adds = [nodes.caller(name)("EVAL", ADD_JOB, 2, name, "id", "id") for name in nodes.running]
                 ids = await asyncio.gather(*adds)
                 assert max(ids) - min(ids) == 1
                 await nodes.rest()

@@ -52,7 +52,7 @@ def contents(engine: LogEngine) -> dict[bytes, bytes | None]:
 
 
 @dataclass
-class Story:
+class Scenario:
     """Runs random operations, and records every state that each key has had.
 
     Attributes:
@@ -145,7 +145,7 @@ class Story:
         self.note_durable()
 
 
-def run_until_death(scenario: Story, steps: int) -> bool:
+def run_until_death(scenario: Scenario, steps: int) -> bool:
     """Run the scenario, and return whether the process crashed before its end. The engine is not closed."""
     with suppress(CrashPoint):
         scenario.open()

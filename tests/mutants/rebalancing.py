@@ -81,7 +81,7 @@ async def _believe(
 @mutant(
     "Q1",
     "D2",
-    claims=("test_new_replicas_have_what_one_old_one_had_missed",),
+    claims=("test_new_replicas_get_the_keys_that_one_old_replica_missed",),
 )
 def a_copy_is_believed_without_a_comparison() -> Iterator[None]:
     """A new replica copies one old replica, and counts as complete. The old replica had missed a write that
@@ -92,7 +92,7 @@ def a_copy_is_believed_without_a_comparison() -> Iterator[None]:
 
 @mutant(
     "D2",
-    claims=("test_what_was_written_while_a_page_was_under_way_stays",),
+    claims=("test_write_survives_an_older_page_that_was_in_flight",),
 )
 def a_copy_replaces_newer_values() -> Iterator[None]:
     """A new replica copies a partition while clients write. The copied values replace the newer ones."""
@@ -119,7 +119,7 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
 
 @mutant(
     "Q1",
-    claims=("test_a_layout_waits_for_requests_that_began_before_it",),
+    claims=("test_layout_change_waits_for_requests_that_began_before_it",),
 )
 def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
     """A node reports that it acts by the new layout as soon as it knows that layout. A write that it sent
@@ -130,7 +130,7 @@ def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
 
 @mutant(
     "Q1",
-    claims=("test_a_layout_takes_no_step_that_a_node_does_not_follow",),
+    claims=("test_rebalancing_does_not_advance_until_every_node_follows_its_step",),
 )
 def a_layout_is_settled_before_everybody_has_switched() -> Iterator[None]:
     """The last step of a rebalancing does not wait for nodes that still read from the old replicas. Writes no
@@ -146,7 +146,7 @@ def a_layout_is_settled_before_everybody_has_switched() -> Iterator[None]:
 
 @mutant(
     "Q1",
-    claims=("test_a_layout_takes_no_step_that_a_node_does_not_follow",),
+    claims=("test_rebalancing_does_not_advance_until_every_node_follows_its_step",),
 )
 def a_step_of_a_move_waits_for_nobody() -> Iterator[None]:
     """Each step of a rebalancing is taken as soon as the new replicas are complete, even if some nodes have
@@ -158,7 +158,7 @@ def a_step_of_a_move_waits_for_nobody() -> Iterator[None]:
 @mutant(
     "D2",
     "D6",
-    claims=("test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back",),
+    claims=("test_replaced_node_hands_off_the_data_that_only_it_has_when_it_returns",),
 )
 def a_partition_goes_before_a_primary_has_confirmed_it() -> Iterator[None]:
     """Cassandra's cleanup. After a rebalancing, a node drops the partitions that it no longer holds. It does
@@ -173,7 +173,7 @@ def a_partition_goes_before_a_primary_has_confirmed_it() -> Iterator[None]:
 
 @mutant(
     "D2",
-    claims=("test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over",),
+    claims=("test_node_that_regains_a_key_does_not_supersede_what_it_handed_off",),
 )
 def an_actor_is_kept_after_giving_back() -> Iterator[None]:
     """A node hands a partition off, gets it back, and writes there under its earlier actor. Its next write
@@ -190,7 +190,7 @@ def an_actor_is_kept_after_giving_back() -> Iterator[None]:
 
 @mutant(
     "T1",
-    claims=("test_a_delete_is_remembered_until_the_last_old_replica_has_given_back",),
+    claims=("test_tombstone_is_kept_until_the_last_former_replica_has_handed_off",),
 )
 def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
     """An old replica was cut off during a whole rebalancing, and still has its data. When it sends the data
@@ -201,7 +201,7 @@ def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
 
 @mutant(
     "Z17",
-    claims=("test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys",),
+    claims=("test_hints_for_a_replaced_node_go_to_the_new_replicas",),
 )
 def hints_go_to_a_node_that_has_left() -> Iterator[None]:
     """Scylla#20558. A hint is delivered to its target, which is no longer a replica. The current replicas
@@ -220,7 +220,7 @@ def hints_go_to_a_node_that_has_left() -> Iterator[None]:
         yield
 
 
-@mutant("D2", claims=("test_n_does_not_change_while_the_bucket_moves",))
+@mutant("D2", claims=("test_n_does_not_change_while_the_bucket_is_rebalanced",))
 def n_changes_while_its_bucket_moves() -> Iterator[None]:
     """A change of N needs no rebalancing if the old layout has no room for another replica. It is accepted
     although the layout is changing."""
@@ -228,7 +228,7 @@ def n_changes_while_its_bucket_moves() -> Iterator[None]:
         yield
 
 
-@mutant("D2", claims=("test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it",))
+@mutant("D2", claims=("test_rebalancing_copies_a_bucket_whose_n_was_changed_concurrently",))
 def a_move_misses_a_bucket_with_a_new_n() -> Iterator[None]:
     """A new replica fetches buckets by their N. One whose N changes meanwhile is in none of the copies."""
     with replaced(moves.RebalancingService, "_fetch_again", lambda self: None):

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from unittest.mock import patch
 
 from sadik.node.purging import leader
-from tests.backup.stories import merged_of, restoring_at
+from tests.backup.scenarios import merged_of, restoring_at
 from tests.node.cluster import Cluster
 
 HOUR_MS = 3_600_000
@@ -25,17 +25,17 @@ async def proving(count=3, *, exchange_interval_ms=400, hint_age_ms=HOUR_MS, **o
 
 
 def collect(cluster):
-    for life in cluster.lives.values():
+    for instance in cluster.running.values():
         for _ in range(2):
-            while life.node.collect():
+            while instance.node.collect():
                 pass
 
 
-async def forget(cluster, *, repairs=False):
+async def purge_tombstones(cluster, *, repairs=False):
     """Wait for a proof that covers all writes so far, and run garbage collection on all nodes."""
-    timestamp = max(life.clock.wall_ms() + 1 for life in cluster.lives.values()) << 16
+    timestamp = max(instance.clock.wall_ms() + 1 for instance in cluster.running.values()) << 16
     for _ in range(200):
-        if all(life.node.store.proven > timestamp for life in cluster.lives.values()):
+        if all(instance.node.store.proven > timestamp for instance in cluster.running.values()):
             collect(cluster)
             return
         if repairs:
@@ -49,7 +49,7 @@ async def call(cluster, name, text):
 
 
 def holders(cluster, key):
-    return [name for name in cluster.lives if cluster.holds(name, key)]
+    return [name for name in cluster.running if cluster.holds(name, key)]
 
 
 async def restore(cluster, disks, made_ms, cluster_id=None):

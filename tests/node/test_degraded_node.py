@@ -17,11 +17,11 @@ ROUNDS = 6
 
 
 def set_clock_ahead(cluster: Cluster) -> None:
-    cluster.lives[SICK].clock.offset_ms = 2_000
+    cluster.running[SICK].clock.offset_ms = 2_000
 
 
 def set_clock_back(cluster: Cluster) -> None:
-    cluster.lives[SICK].clock.offset_ms = -3_600_000
+    cluster.running[SICK].clock.offset_ms = -3_600_000
 
 
 def commands_of(number: int) -> list[list[bytes]]:
@@ -44,7 +44,7 @@ def commands_of(number: int) -> list[list[bytes]]:
 async def repair_node(cluster: Cluster) -> None:
     cluster.disks[SICK].capacity_bytes = UNLIMITED
     cluster.disks[SICK].script.clear_faults()
-    cluster.lives[SICK].clock.offset_ms = 0
+    cluster.running[SICK].clock.offset_ms = 0
     if cluster.node(SICK).engine.statistics().writable:
         return
     # After a failed sync an engine must be opened again.

@@ -9,14 +9,14 @@ import pytest
 
 from sadik.commands.core.replies import texts_of
 from tests.api.resp_node import OK, bulk, command
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     at_rest,
     call,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     records_at,
     replicas_of,
+    strong_cluster,
 )
 from tests.node.cluster import Cluster, run
 
@@ -56,7 +56,7 @@ def test_commands_at_any_node_get_the_replies_of_a_single_node(count, keys):
     rng = random.Random(f"{count} {keys}")
     commands = [random_command(rng, keys) for _ in range(700)]
     if keys[0] == "a":
-        # Moves between partitions are refused (``tests/commands/test_one_redis.py``).
+        # Moves between partitions are refused (``tests/commands/test_standalone_programs.py``).
         commands = [words for words in commands if words[0] not in (b"RENAME", b"RENAMENX", b"SMOVE")]
 
     async def replies(start, count):
@@ -68,7 +68,7 @@ def test_commands_at_any_node_get_the_replies_of_a_single_node(count, keys):
                 assert records_at(cluster, "n1") == records_at(cluster, "n2") == records_at(cluster, "n3")
             return results
 
-    expected, actual = run(replies(Cluster, 1)), run(replies(exact_cluster, count))
+    expected, actual = run(replies(Cluster, 1)), run(replies(strong_cluster, count))
     for number, words in enumerate(commands):
         assert actual[number] == expected[number], (number, words)
 
@@ -83,7 +83,7 @@ def test_a_pipeline_keeps_its_order():
             client.send(b"".join(command(*words) for words in commands))
             return list(map(comparable, commands, await client.wait(len(commands))))
 
-    assert run(replies(exact_cluster, 5)) == run(replies(Cluster, 1))
+    assert run(replies(strong_cluster, 5)) == run(replies(Cluster, 1))
 
 
 async def transaction(client, *commands):
@@ -95,7 +95,7 @@ async def transaction(client, *commands):
 
 def test_no_client_sees_half_of_a_transaction():
     async def scenario():
-        async with exact_cluster(5) as cluster:
+        async with strong_cluster(5) as cluster:
             rng = random.Random(1)
             cluster.delay = lambda: rng.random() / 500
 
@@ -131,7 +131,7 @@ def test_no_client_sees_half_of_a_transaction():
 )
 def test_any_write_to_a_watched_key_aborts_the_transaction(before, between):
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             for name in cluster.names:
                 await call(cluster, "n1", "DEL", "{t}w", "{t}x")
                 await call(cluster, "n1", *before.split())
@@ -148,7 +148,7 @@ def test_any_write_to_a_watched_key_aborts_the_transaction(before, between):
 
 def test_a_failing_command_does_not_stop_its_transaction():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             reply = await transaction(cluster.connect("n2"), "SET {t}a x", "INCR {t}a", "PING", "GET {t}a")
             assert (
                 reply == b"*4\r\n+OK\r\n-ERR value is not an integer or out of range\r\n+PONG\r\n$1\r\nx\r\n"
@@ -159,7 +159,7 @@ def test_a_failing_command_does_not_stop_its_transaction():
 
 def test_a_transaction_over_several_slots_runs_in_order_unless_it_watches():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             client = cluster.connect("n1")
             assert await transaction(client, "SET a 1", "SET b 2") == b"*2\r\n+OK\r\n+OK\r\n"
             await client.call(b"WATCH", b"a")
@@ -180,7 +180,7 @@ def test_a_script_sees_one_partition():
     add = "return redis.call('INCRBY', KEYS[1], redis.call('RPUSH', '{t}list', 'x'))"
 
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             replies = await asyncio.gather(
                 *(call(cluster, name, "EVAL", add, 1, "{t}sum") for name in cluster.names)
             )
@@ -203,10 +203,10 @@ def test_leader_that_is_cut_off_refuses_reads_and_writes(words):
     """It has not noticed the network partition yet, and another leader may have taken over."""
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "1")
             await call(cluster, "n1", "SADD", "{k}s", "1")
-            (leader,) = owners_of(cluster, b"k")
+            (leader,) = leaders_of(cluster, b"k")
             cluster.cut(leader)
             reply = await call(cluster, leader, *words.split())
             assert reply.startswith(b"-UNAVAILABLE no majority of the partition")
@@ -217,7 +217,7 @@ def test_leader_that_is_cut_off_refuses_reads_and_writes(words):
 
 def test_a_read_with_r_1_needs_no_majority():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             await call(cluster, "n1", "SET", "k", "old")
             await at_rest(cluster)
             first, _, last = replicas_of(cluster, b"k")
@@ -234,7 +234,7 @@ def test_a_read_with_r_1_needs_no_majority():
 
 def test_each_job_of_a_queue_is_popped_once():
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             waiting = [
                 asyncio.ensure_future(call(cluster, name, "BLPOP", "q", 5)) for name in cluster.names * 3
             ]
@@ -248,7 +248,7 @@ def test_each_job_of_a_queue_is_popped_once():
     run(scenario())
 
 
-@pytest.mark.parametrize("start", [Cluster, exact_cluster])
+@pytest.mark.parametrize("start", [Cluster, strong_cluster])
 def test_compare_and_set_has_one_winner(start):
     """The old values look like options of SET, and must not be mistaken for them."""
 

@@ -27,7 +27,7 @@ from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
     "T4",
     caught_by=("T4",),
     profiles=("clocks",),
-    claims=("test_a_plain_set_after_one_with_an_expiry_stays",),
+    claims=("test_set_without_a_ttl_does_not_inherit_the_expiry_of_an_earlier_one",),
 )
 def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     """A SET without an expiry takes over the expiry of the old value, as with KEEPTTL. So the new value
@@ -59,7 +59,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     "T5",
     caught_by=("T5", "D2", "Q1"),
     profiles=("sweeps",),
-    claims=("test_a_flush_parts_what_came_before_from_what_comes_after",),
+    claims=("test_flush_hides_earlier_writes_and_keeps_later_ones",),
 )
 def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
     """A node whose clock is ahead flushes a bucket. The other nodes hide all values up to the flush
@@ -94,7 +94,7 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
 
 @mutant(
     "T1",
-    claims=("test_a_delete_is_remembered_until_the_last_node_has_heard_of_it",),
+    claims=("test_tombstone_is_kept_until_the_last_replica_has_received_it",),
 )
 def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
     """The horizon advances as soon as all nodes are up. A node that was down for long has not received some
@@ -115,7 +115,7 @@ def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
     "T6",
     caught_by=("T6",),
     profiles=("clocks",),
-    claims=("test_collection_changes_nothing_of_what_is_shown",),
+    claims=("test_garbage_collection_does_not_change_what_reads_return",),
 )
 def collection_uncovers_an_older_sibling() -> Iterator[None]:
     """An expired value is removed although it hides an older sibling. Reads then show that sibling."""
@@ -149,7 +149,7 @@ async def _done(*arguments: Any) -> str:
     return ""
 
 
-@mutant("T1", claims=("test_no_delete_is_forgotten_before_a_comparison_on_request",))
+@mutant("T1", claims=("test_no_tombstone_is_purged_before_a_manually_requested_repair",))
 def a_proof_waits_for_no_exchange() -> Iterator[None]:
     """A proof assumes that replicas are equal if no hints are pending. A replica that got neither the delete
     nor a hint keeps the value."""
@@ -171,7 +171,7 @@ def a_proof_waits_for_no_sync() -> Iterator[None]:
         yield
 
 
-@mutant("T1", claims=("test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted",))
+@mutant("T1", claims=("test_old_disk_copy_is_refused_unless_it_is_accepted",))
 def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
     """A node starts on a disk copy that predates a purged delete, and anti-entropy spreads the value."""
     with replaced(Membership, "_refuse_old_copy", lambda *arguments: None):
@@ -181,7 +181,7 @@ def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
 @mutant(
     "T1",
     claims=(
-        "test_a_restore_brings_no_forgotten_delete_back",
+        "test_restore_does_not_resurrect_values_whose_tombstones_were_purged",
         "test_a_lost_segment_brings_no_deleted_value_back",
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.ids import NodeId
 from tests.node.cluster import SET, Cluster, run
-from tests.node.rebalancing.stories import change_layout, check_whole
+from tests.node.rebalancing.scenarios import change_layout, check_whole
 
 
 def has_cleaned_up(cluster: Cluster, name: str) -> bool:

@@ -6,13 +6,13 @@ import pytest
 
 from sadik.features.consistent.following import Following
 from tests.api.resp_node import OK, bulk, command
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
     partition_of,
     replicas_of,
+    strong_cluster,
 )
 from tests.node.cluster import run
 
@@ -37,7 +37,7 @@ def test_a_connection_that_watches_keys_reads_no_stale_copy(read, asked, monkeyp
     on_round = Following._on_round
 
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             leader, behind, _ = replicas = replicas_of(cluster, b"k")
             (non_replica,) = {*cluster.names} - {*replicas}
             await write(cluster, leader, "old")
@@ -66,7 +66,7 @@ def test_a_connection_that_watches_keys_reads_no_stale_copy(read, asked, monkeyp
 
 def test_an_isolated_leader_does_not_report_a_watched_key_as_unchanged():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader = replicas_of(cluster, b"k")[0]
             client = await fast_client(cluster, leader)
             assert await client.call(b"WATCH", b"k") == OK
@@ -81,10 +81,10 @@ def test_an_isolated_leader_does_not_report_a_watched_key_as_unchanged():
 @pytest.mark.parametrize("off_ms", [-40_000, 40_000, 90_000])
 def test_ttls_follow_the_leaders_clock(off_ms):
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             leader, *_ = replicas_of(cluster, b"k")
             for name in sorted({*cluster.names} - {leader}):
-                cluster.lives[name].clock.offset_ms = off_ms
+                cluster.running[name].clock.offset_ms = off_ms
                 for write in ("SET k v PX 60000", "SETEX k 60 v", "GETEX k PX 60000", "PEXPIRE k 60000"):
                     assert not (await call(cluster, name, *write.split())).startswith(b"-")
                     for asked in (name, leader):
@@ -92,6 +92,6 @@ def test_ttls_follow_the_leaders_clock(off_ms):
                 client = cluster.connect(name)
                 client.send(*(command(*line.split()) for line in (b"GET k", b"TTL k", b"EXISTS k", b"TTL x")))
                 assert await client.wait(4) == [bulk(b"v"), b":60\r\n", b":1\r\n", b":-2\r\n"]
-                cluster.lives[name].clock.offset_ms = 0
+                cluster.running[name].clock.offset_ms = 0
 
     run(scenario())

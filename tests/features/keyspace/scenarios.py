@@ -81,15 +81,15 @@ async def write_keys(cluster: Cluster, name: str, count: int = 50) -> list[bytes
 
 async def begin_slowly(nodes, driver="n1", bytes_per_second=20_000, **properties):
     """Begin a conversion that takes several seconds. Return its future once all members are copying."""
-    for name in nodes.lives:
+    for name in nodes.running:
         nodes.node(name).rebalancing.limit(bytes_per_second)
     converting = asyncio.ensure_future(set_properties(nodes.caller(driver), **properties))
-    await nodes.wait_until(lambda: all(nodes.node(name).buckets.staged_spaces() for name in nodes.lives))
+    await nodes.wait_until(lambda: all(nodes.node(name).buckets.staged_spaces() for name in nodes.running))
     await nodes.pass_s(0.1)
     return converting
 
 
-def before_order(nodes, name, action):
+def before_flush_order(nodes, name, action):
     """Run an action when a node has chosen the timestamp of a flush, and has not sent it yet."""
     flusher = nodes.node(name).bucket_changes._flusher
     order_flush = flusher._send_flush_timestamp

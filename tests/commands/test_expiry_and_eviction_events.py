@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from tests.commands.nodes import OK, Nodes, serving
-from tests.commands.subscribers import heard, subscriber
+from tests.commands.subscribers import received_events, subscriber
 from tests.node.cluster import run
 
 Fault = Callable[[Nodes], Awaitable[None]]
@@ -76,11 +76,11 @@ def test_each_key_expires_once_while_its_coordinator_changes(bucket: str, event:
             await nodes.caller("n1").pipeline(
                 [form.format(key=key, ms=300 + 25 * key).split() for form, key in forms]
             )
-            await heard(listener)
+            await received_events(listener)
             nodes.delay = lambda: 0.002
             await nodes.pass_s(2)
             await fault(nodes)
-            assert Counter(await heard(listener, 7)) == {f"{event} {key}": 1 for key in range(KEYS)}
+            assert Counter(await received_events(listener, 7)) == {f"{event} {key}": 1 for key in range(KEYS)}
 
     run(scenario())
 
@@ -93,7 +93,7 @@ def test_each_evicted_key_is_announced_although_its_coordinator_is_demoted() -> 
             await caller.pipeline([["SET", key, "v" * 900] for key in range(100)])
             assert await caller("CONFIG", "SET", "maxmemory", 50_000, "maxmemory-policy", "allkeys-lru") == OK
             await disagreement({"n2": "n2"})(nodes)
-            events = await heard(listener, 4)
+            events = await received_events(listener, 4)
             evicted = [key for key in range(100) if not await caller("EXISTS", key)]
             assert len(evicted) > 30
             assert Counter(events) == {f"evicted {key}": 1 for key in evicted}
@@ -115,7 +115,7 @@ def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
             await nodes.pass_s(0.01)
             listen()
             await disagreement({"n2": "n9"})(nodes)
-            assert await heard(listener, 5) == []
+            assert await received_events(listener, 5) == []
 
     run(scenario())
 
@@ -138,7 +138,7 @@ def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> Non
             collector.expire = scans.step = lambda: False
             await nodes.pass_s(2.2)
             del collector.expire, scans.step
-            assert Counter(await heard(listener, 35)) == {f"expired {key}": 1 for key in keys}
+            assert Counter(await received_events(listener, 35)) == {f"expired {key}": 1 for key in keys}
             listen()
 
     run(scenario())

@@ -51,7 +51,7 @@ class _Client(Client):
 
 
 def _server(cluster, name):
-    instance = cluster.lives[name]
+    instance = cluster.running[name]
     if instance not in _servers:
         cluster.connect(name)
         node, resp = instance.node, instance.server

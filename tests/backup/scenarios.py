@@ -42,7 +42,7 @@ def merged_of(disks: Iterable[SimFiles]) -> Merged:
     return Merged([LogEngine.open(f"{DIRECTORY}/log", files=disk, reserve_bytes=0) for disk in disks])
 
 
-def exact_packets(cluster: Cluster) -> list[bytes]:
+def strong_packets(cluster: Cluster) -> list[bytes]:
     """The packets of the strongly consistent buckets in a backup of all nodes."""
     return [
         packet for _, packet in merged_of(disk_of(cluster, name) for name in cluster.names).strong.packets()
@@ -66,7 +66,7 @@ def restoring_at(cluster: Cluster, name: str) -> RestoreService:
     )
 
 
-async def restore_exact(cluster: Cluster, packets: Iterable[bytes], name: str = "n1") -> Counter[str]:
+async def restore_strong(cluster: Cluster, packets: Iterable[bytes], name: str = "n1") -> Counter[str]:
     """Restore the packets through one node, and return the sums of its counts."""
     sums: Counter[str] = Counter()
     for packet in packets:

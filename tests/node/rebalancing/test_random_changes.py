@@ -18,7 +18,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup, copy_source
 from sadik.node.rebalancing import service as moves
 from tests.node.cluster import Cluster, run
-from tests.node.rebalancing.stories import change_layout
+from tests.node.rebalancing.scenarios import change_layout
 
 BUCKETS = (b"0", b"1", b"2", b"3", b"4")
 KEYS = [b"k%d" % number for number in range(12)]
@@ -190,7 +190,7 @@ async def scenario(seed: int) -> None:
             await act_in_each_step(cluster, workload, rng)
         await cluster.pass_s(2)
         await cluster.wait_until(
-            lambda: all(life.node.rebalancing.is_over() for life in cluster.lives.values()),
+            lambda: all(instance.node.rebalancing.is_over() for instance in cluster.running.values()),
             "all is given back",
             30,
         )
@@ -242,7 +242,7 @@ async def act_in_each_step(cluster: Cluster, workload: Workload, rng: random.Ran
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 16))]
 )
-def test_each_bucket_is_whole_where_it_belongs_after_a_move(
+def test_each_bucket_is_complete_on_its_primaries_after_rebalancing(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cleanup, "PAGE_KEYS", 3)

@@ -17,7 +17,7 @@ VERSION = 9
 KEYS = 1500
 
 
-class Takers:
+class Fetchers:
     """A ``PartitionFetcher`` for each node of a cluster, and the partitions that each would fetch."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -77,7 +77,7 @@ async def fill(cluster: Cluster, keys: range, size: int = 10) -> None:
     if TWO not in node.buckets.names():
         node.buckets.set_properties(TWO, BucketProperties(n=2, w=2))
         await cluster.wait_until(
-            lambda: len({life.node.buckets.digest() for life in cluster.lives.values()}) == 1
+            lambda: len({instance.node.buckets.digest() for instance in cluster.running.values()}) == 1
         )
     for at in range(0, len(keys), 500):
         operations = [(SET, b"%d" % key, b"%d" % key * size) for key in keys[at : at + 500]]
@@ -117,7 +117,7 @@ class Writer:
     async def _run(self) -> None:
         turn = 0
         while not self.done:
-            entry = list(self._cluster.lives)[turn % len(self._cluster.lives)]
+            entry = list(self._cluster.running)[turn % len(self._cluster.running)]
             value = b"%d" % turn
             part = self._keys[turn % 5 :: 5]
             replies = await self._cluster.answer(
@@ -129,7 +129,7 @@ class Writer:
                 else:
                     self.failed.append(f"SET {key!r} through {entry}: {reply}")
                     self.values.pop(key, None)
-            entry = list(self._cluster.lives)[(turn + 1) % len(self._cluster.lives)]
+            entry = list(self._cluster.running)[(turn + 1) % len(self._cluster.running)]
             asked = list(self.values.items())
             replies = await self._cluster.answer(
                 self._cluster.submit(entry, [(GET, key, b"") for key, _ in asked])
@@ -141,14 +141,14 @@ class Writer:
             if self._pause_s:
                 await asyncio.sleep(self._pause_s)
 
-    async def see_the_end(self) -> None:
+    async def finish_after_cleanup(self) -> None:
         """Continue at a lower rate until all former replicas have handed off their data, and then stop."""
         self._pause_s = 0.02
         await self._cluster.pass_s(1)
         self._pause_s = 0.25
-        lives = self._cluster.lives.values()
+        lives = self._cluster.running.values()
         await self._cluster.wait_until(
-            lambda: all(life.node.rebalancing.is_over() for life in lives), within_s=15
+            lambda: all(instance.node.rebalancing.is_over() for instance in lives), within_s=15
         )
         await self.stop()
 
@@ -170,5 +170,5 @@ def check_whole(cluster: Cluster, values: dict[bytes, bytes], n: int = 3) -> Non
     """Check that every primary has the last value of each key, and that no other node has the key."""
     for key, value in values.items():
         primaries = cluster.preference(key)[:n]
-        for name in cluster.lives:
+        for name in cluster.running:
             assert cluster.values(name, key) == ([value] if name in primaries else []), (key, name, primaries)

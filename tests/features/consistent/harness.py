@@ -19,7 +19,7 @@ UNKNOWN = b"may have been applied"
 
 
 @asynccontextmanager
-async def exact_cluster(count, n=3, **options):
+async def strong_cluster(count, n=3, **options):
     async with Cluster(count, **options) as cluster:
         await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=n, consistent=True))
         await at_rest(cluster)
@@ -31,31 +31,33 @@ def bucket_at(cluster, name):
 
 
 def partition_of(cluster, key):
-    return next(iter(cluster.lives.values())).node.strong_records.partition_of(BUCKET, key)
+    return next(iter(cluster.running.values())).node.strong_records.partition_of(BUCKET, key)
 
 
 def replicas_of(cluster, key):
     """The replicas assigned to a key, with the preferred leader first."""
-    return list(bucket_at(cluster, next(iter(cluster.lives))).assigned[partition_of(cluster, key)])
+    return list(bucket_at(cluster, next(iter(cluster.running))).assigned[partition_of(cluster, key)])
 
 
-def owners_of(cluster, key):
+def leaders_of(cluster, key):
     partition = partition_of(cluster, key)
-    return [name for name in cluster.lives if isinstance(bucket_at(cluster, name).routes()[partition], Term)]
+    return [
+        name for name in cluster.running if isinstance(bucket_at(cluster, name).routes()[partition], Term)
+    ]
 
 
 def term_of(cluster, key):
-    (leader,) = owners_of(cluster, key)
+    (leader,) = leaders_of(cluster, key)
     return bucket_at(cluster, leader).roles[partition_of(cluster, key)]
 
 
 def is_at_rest(cluster, under_load=False):
     """Whether all live replicas follow one leader, which is the first replica if that is up."""
     if not cluster.is_settled() or any(
-        BUCKET not in cluster.node(name).strong.buckets for name in cluster.lives
+        BUCKET not in cluster.node(name).strong.buckets for name in cluster.running
     ):
         return False
-    buckets = {name: bucket_at(cluster, name) for name in cluster.lives}
+    buckets = {name: bucket_at(cluster, name) for name in cluster.running}
     for partition, wanted in enumerate(next(iter(buckets.values())).assigned):
         live = [buckets[name] for name in wanted if name in buckets]
         terms = [route for bucket in live if isinstance(route := bucket.routes()[partition], Term)]
@@ -113,10 +115,10 @@ async def counting(cluster, names, keys):
             await asyncio.sleep(0.02)
             if not is_running:
                 return
-            if (life := cluster.lives.get(name)) is None:
+            if (instance := cluster.running.get(name)) is None:
                 continue
             request = asyncio.ensure_future(call(cluster, name, "INCR", key))
-            while not request.done() and cluster.lives.get(name) is life:
+            while not request.done() and cluster.running.get(name) is instance:
                 await asyncio.wait([request], timeout=0.01)
             reply = UNKNOWN if request.cancel() else request.result()
             if reply.startswith(b":"):
@@ -132,7 +134,7 @@ async def counting(cluster, names, keys):
     is_running = False
     await clients
     for key, returned in numbers.items():
-        last = int((await until_served(cluster, next(iter(cluster.lives)), "GET", key)).split()[1])
+        last = int((await until_served(cluster, next(iter(cluster.running)), "GET", key)).split()[1])
         assert len(set(returned)) == len(returned) > 0
         assert max(returned) <= last <= len(returned) + unknown[key]
 

@@ -71,7 +71,7 @@ class KeyModel:
 
 async def check(cluster: Cluster, client: NodeClient, name: bytes, key: KeyModel) -> None:
     """Read a key, compare with the model, and keep the context."""
-    now_ms = cluster.lives["n1"].clock.wall_ms()
+    now_ms = cluster.running["n1"].clock.wall_ms()
     if not key.is_sure(now_ms):
         return
     lines = (await client.call(b"SADIK.GET", name)).split(b"\r\n")
@@ -98,7 +98,7 @@ async def scenario(seed: int) -> None:
                 await check(cluster, client, name, key)
                 return
             context = key.contexts[-1] if rng.random() < 0.8 else rng.choice(key.contexts)
-            now_ms = cluster.lives["n1"].clock.wall_ms()
+            now_ms = cluster.running["n1"].clock.wall_ms()
             if rng.random() < 0.15 and context.text:
                 words, value = [b"SADIK.DEL", name, context.text], Value(None, 0)
             else:
@@ -141,7 +141,7 @@ async def scenario(seed: int) -> None:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
-def test_each_value_is_there_until_its_time_or_a_write_that_has_seen_it(seed: int) -> None:
+def test_each_value_lives_until_it_expires_or_a_write_supersedes_it(seed: int) -> None:
     run(scenario(seed))
 
 

@@ -17,23 +17,23 @@ from sadik.features.consistent.voting import INTACT, UNVERIFIED
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
-from tests.features.consistent.stories import (
+from tests.features.consistent.harness import (
     UNKNOWN,
     accept_loss,
     at_rest,
     bucket_at,
     call,
-    exact_cluster,
-    owners_of,
+    leaders_of,
     partition_of,
     records_at,
     replicas_of,
+    strong_cluster,
     until_served,
 )
 from tests.node.cluster import BUCKET, Cluster, run
 
 
-@pytest.mark.parametrize(("start", "count"), [(exact_cluster, 3), (Cluster, 3), (Cluster, 1)])
+@pytest.mark.parametrize(("start", "count"), [(strong_cluster, 3), (Cluster, 3), (Cluster, 1)])
 @pytest.mark.parametrize(
     ("add", "length"), [("'RPUSH', KEYS[1], 'v'", "LLEN"), ("'XADD', KEYS[1], '*', 'f', 'v'", "XLEN")]
 )
@@ -48,7 +48,7 @@ def test_a_script_stores_the_first_element_of_a_list_or_a_stream(start, count, a
 
 def test_pops_that_wait_for_an_election_go_to_the_new_leader(caplog):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, _, third = replicas_of(cluster, b"k")
             await call(cluster, leader, "RPUSH", "k", "a", "b", "c")
             cluster.crash(leader)
@@ -63,7 +63,7 @@ def test_pops_that_wait_for_an_election_go_to_the_new_leader(caplog):
 
 def test_a_transaction_that_has_waited_for_a_leader_sees_its_own_short_lived_key():
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             _, second, third = replicas = replicas_of(cluster, b"k")
             cluster.crash(replicas[0])
             cluster.cut(third)
@@ -81,7 +81,7 @@ def test_an_acknowledged_flush_deletes_no_later_write():
     """The first leader hangs while it holds the request, and forwards it when it resumes."""
 
     async def scenario():
-        async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as cluster:
+        async with strong_cluster(3, limits={"request_timeout_ms": 5000}) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             records, awake = cluster.node(leader).strong_records, asyncio.Event()
             run_or_forward = records._run_or_forward
@@ -106,7 +106,7 @@ def test_an_acknowledged_flush_deletes_no_later_write():
 
 def test_one_start_with_accept_loss_is_enough_whatever_follows():
     async def scenario():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+        async with strong_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             incarnation = bucket_at(cluster, "n2").hard_state.incarnation
             await cluster.stop("n2")
             accept_loss(cluster, "n2", True)
@@ -124,7 +124,7 @@ def test_a_start_with_accept_loss_fails_if_the_new_incarnation_cannot_be_stored(
         raise StorageFull("the disk is full")
 
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await cluster.stop("n2")
             accept_loss(cluster, "n2", True)
             with monkeypatch.context() as patch:
@@ -217,7 +217,7 @@ def test_a_lost_region_is_not_accepted_before_the_new_incarnation_is_stored(monk
         raise StorageFull("the disk is full")
 
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             node = cluster.node("n2")
             monkeypatch.setattr(type(node.engine), "in_doubt", property(lambda engine: engine is node.engine))
             monkeypatch.setattr(node.engine, "accept_loss", lambda: accepted.append(True))
@@ -243,7 +243,7 @@ def test_a_follower_whose_compare_request_is_not_sent_catches_up(monkeypatch):
         return send(session, message)
 
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, _, third = replicas_of(cluster, b"k")
             await cluster.isolate(third)
             assert await call(cluster, leader, "SET", "k", "v") == OK
@@ -273,7 +273,7 @@ def test_a_follower_whose_compare_request_is_not_sent_catches_up(monkeypatch):
 )
 def test_watch_detects_every_change_even_if_it_was_undone(before, meanwhile, runs):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             leader, second, _ = replicas_of(cluster, b"k")
             client = cluster.connect(second)
             for commands, wait_s, last in ((before, 0.05, b"WATCH k"), (meanwhile, 3, b"MULTI")):
@@ -289,7 +289,7 @@ def test_watch_detects_every_change_even_if_it_was_undone(before, meanwhile, run
 
 def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             first, second, _ = replicas = replicas_of(cluster, b"k")
             (outsider,) = {*cluster.names} - {*replicas}
             cluster.crash(first)
@@ -306,7 +306,7 @@ def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
 @pytest.mark.parametrize("index", [0, 1])
 def test_a_read_of_two_collections_in_one_slot_sees_one_state(index):
     async def scenario():
-        async with exact_cluster(3) as cluster:
+        async with strong_cluster(3) as cluster:
             replicas, rng = replicas_of(cluster, b"k"), random.Random(1)
             await call(cluster, replicas[0], "SADD", "{k}a", "x")
             cluster.delay = lambda: rng.uniform(0, 0.004)
@@ -326,7 +326,7 @@ def test_a_read_of_two_collections_in_one_slot_sees_one_state(index):
 
 def test_a_wiped_replica_that_knows_few_members_starts_no_term():
     async def scenario():
-        async with exact_cluster(3, engine="log") as cluster:
+        async with strong_cluster(3, engine="log") as cluster:
             await call(cluster, "n1", "SET", "k", "v")
             cluster.crash("n3")
             node = await cluster.restart("n3", files=SimFiles(), agreed=False)
@@ -346,11 +346,11 @@ def test_a_wiped_replica_that_knows_few_members_starts_no_term():
 @pytest.mark.parametrize("command", ["INCR k", "SET k 1", "HSET k f v"])
 def test_a_non_replica_avoids_a_replica_that_has_no_leader(cut_from, command):
     async def scenario():
-        async with exact_cluster(4) as cluster:
+        async with strong_cluster(4) as cluster:
             replicas = replicas_of(cluster, b"k")
             (outsider,) = {*cluster.names} - {*replicas}
             await cluster.isolate(replicas[0], *replicas[1:])
-            await cluster.wait_until(lambda: owners_of(cluster, b"k") == [replicas[1]])
+            await cluster.wait_until(lambda: leaders_of(cluster, b"k") == [replicas[1]])
             cluster.network.heal()
             cluster.cut(replicas[0], *(replicas[index] for index in cut_from))
             await cluster.pass_s(3)

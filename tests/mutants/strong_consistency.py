@@ -54,7 +54,7 @@ def a_round_is_confirmed_before_its_sync() -> Iterator[None]:
         yield
 
 
-@mutant("A1", claims=("test_an_owner_that_is_cut_off_answers_no_read",))
+@mutant("A1", claims=("test_an_isolated_leader_answers_no_read",))
 def reads_need_no_round() -> Iterator[None]:
     """A leader whose writes are all confirmed answers reads at once. After a pause it returns stale
     values."""
@@ -142,7 +142,7 @@ def an_old_disk_keeps_its_life() -> Iterator[None]:
         yield
 
 
-@mutant("A1", claims=("test_old_and_new_voters_decide_together_in_between",))
+@mutant("A1", claims=("test_a_change_of_voters_goes_through_joint_consensus",))
 def voters_change_in_one_step() -> Iterator[None]:
     """The new voters count at once. A majority of the old ones may not know, and elect a second leader."""
     write = Term.write
@@ -230,7 +230,7 @@ def a_position_is_stored_before_its_records() -> Iterator[None]:
         yield
 
 
-@mutant("A4", claims=("test_a_write_behind_the_compared_records_reaches_the_copy",))
+@mutant("A4", claims=("test_a_write_to_already_compared_records_reaches_the_copy",))
 def a_copy_misses_writes_behind_its_pages() -> Iterator[None]:
     """During a copy, a follower leaves all writes to later pages, even if their page has already been
     copied."""
@@ -244,7 +244,7 @@ def a_copy_misses_writes_behind_its_pages() -> Iterator[None]:
         yield
 
 
-@mutant("A4", claims=("test_a_key_that_only_a_deposed_owner_has_is_removed",))
+@mutant("A4", claims=("test_a_key_that_only_a_deposed_leader_has_is_removed",))
 def a_copy_keeps_deleted_records() -> Iterator[None]:
     """A replica takes the records of its source, and removes none of its own."""
     hold = CopyReceiver._add_to_buffer
@@ -276,7 +276,7 @@ def a_salvage_prefers_an_old_sound_copy() -> Iterator[None]:
         yield
 
 
-@mutant("A1", claims=("test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end",))
+@mutant("A1", claims=("test_corruption_of_the_last_log_write_is_not_mistaken_for_a_torn_write",))
 def a_sync_leaves_no_mark() -> Iterator[None]:
     """Corruption of a confirmed write looks like a torn log tail, so the replica votes without the write."""
     with replaced(SegmentWriter, "write_mark", lambda self: None):
@@ -284,7 +284,7 @@ def a_sync_leaves_no_mark() -> Iterator[None]:
 
 
 _CATCHING_UP = ("test_a_replica_that_was_away_ends_with_the_records_of_the_others",)
-_ENDINGS = ("test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_ends",)
+_ENDINGS = ("test_unconfirmed_requests_fail_soon_and_accurately_when_their_term_ends",)
 
 
 @mutant("A4", claims=_CATCHING_UP)

@@ -43,7 +43,7 @@ async def step(cluster: Cluster, node: str, scaler: ProcessScaler) -> None:
     """Run one step of the scaler, start the processes that it needs, and let 0.1 s pass."""
     await scaler.step()
     for number in sorted(scaler.needed):
-        if process_name(node, number) not in cluster.lives:
+        if process_name(node, number) not in cluster.running:
             await start_process(cluster, node, number)
     await cluster.pass_s(0.1)
 
@@ -75,7 +75,7 @@ async def values(cluster: Cluster, name: str = "n1") -> list[bytes | None]:
 
 def held(cluster: Cluster, node: str) -> dict[str, int]:
     """The number of keys that each running process of a node stores."""
-    names = sorted(name for name in cluster.lives if node_of(name) == node)
+    names = sorted(name for name in cluster.running if node_of(name) == node)
     return {
         name: sum(keys_by_copies(cluster.node(name).buckets, cluster.node(name).engine).values())
         for name in names
