@@ -394,6 +394,6 @@ def test_expiry_of_the_last_field_publishes_del_with_only_generic_events(bucket:
         async with serving(3, bucket) as nodes:
             listener = await subscriber(nodes, "Eg")
             await nodes.caller("n1")("HSETEX", "h", "PX", 100, "FIELDS", 1, "a", 1)
-            assert await heard(listener, 2.7) == ["del h"]
+            assert await received_events(listener, 2.7) == ["del h"]
 
     run(scenario())
