@@ -185,7 +185,7 @@ class FullNode(Node):
         )
         self._rebalancing_overview = RebalancingOverview(
             members=members,
-            moves=self.rebalancing,
+            rebalancing=self.rebalancing,
             peers=peers,
             amount_of=lambda name: self.meter.amount(self.buckets.get(name)),
             timeout_ms=timeout_ms,

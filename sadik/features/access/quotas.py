@@ -204,7 +204,7 @@ class Allowance:
         """True if a limit on bytes is reached, so that writes that add data are refused."""
         return any(quota.is_full for quota in self._quotas)
 
-    def room(self) -> int:
+    def requests_left(self) -> int:
         """Return the number of requests that the token buckets admit now."""
         now_ns = self._clock.monotonic_ns()
         return max(
@@ -231,7 +231,7 @@ class Allowance:
         if full is not None:
             self._count(full, "bytes", count)
             raise full.full_error()
-        if not self.room():
+        if not self.requests_left():
             raise self.refuse(count)
 
     def charge(self, count: int) -> None:

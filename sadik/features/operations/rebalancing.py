@@ -45,14 +45,14 @@ class RebalancingOverview:
         self,
         *,
         members: Membership,
-        moves: RebalancingService,
+        rebalancing: RebalancingService,
         peers: Peers,
         amount_of: Callable[[bytes], Amount],
         timeout_ms: int,
     ) -> None:
         self._amount_of = amount_of
         self._members = members
-        self._rebalancing = moves
+        self._rebalancing = rebalancing
         self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
         self._endpoint = Endpoint(
             peers, Kind.MOVES, RebalancingRequest, RebalancingStatistics, self._answer, timeout_ms=timeout_ms

@@ -110,7 +110,7 @@ def test_post_is_charged_per_element(target: str, document: Any, body: bytes | N
         allowance = web.quotas.allowance("default", b"b")
         assert allowance is not None
         assert (await web.ask("POST", target, document, body)).status == 200
-        assert allowance.room() == 10 - counted
+        assert allowance.requests_left() == 10 - counted
 
     run(scenario)
 

@@ -111,9 +111,9 @@ def test_a_command_with_many_keys_delays_later_requests() -> None:
                 allowance.take()
             assert refused.value.retry_after_ms == pytest.approx(3100, abs=20)
             await cluster.pass_s(3)
-            assert not allowance.room()
+            assert not allowance.requests_left()
             await cluster.pass_s(0.2)
-            assert allowance.room()
+            assert allowance.requests_left()
             # Capacity may return between the check and the refusal.
             assert allowance.refuse(1).retry_after_ms == 1
 

@@ -55,7 +55,7 @@ def test_the_time_left_is_that_of_the_node_that_finishes_last(rate: int, left_ms
     members.state.layout = Mock(is_settled=False, step=COPYING)
     rebalancing = Mock(bytes_per_second_max=0)
     overview = RebalancingOverview(
-        members=members, moves=rebalancing, peers=Mock(), amount_of=Mock(), timeout_ms=1
+        members=members, rebalancing=rebalancing, peers=Mock(), amount_of=Mock(), timeout_ms=1
     )
     replies = {
         N1: RebalancingStatistics(bytes_total=200, bytes_per_second=100),

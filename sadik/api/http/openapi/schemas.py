@@ -13,19 +13,19 @@ import msgspec
 
 JsonObject = dict[str, Any]
 
-PLACE: Final = "#/components/schemas/"
+REF_PREFIX: Final = "#/components/schemas/"
 _ATTRIBUTES: Final = "\n\nAttributes:\n"
 _ATTRIBUTE: Final = re.compile(r"^    (\w[\w, ]*): (.+(?:\n {8}.+)*)", re.MULTILINE)
 
 
 def reference(document: type) -> JsonObject:
     """A reference to the schema of a type."""
-    return {"$ref": PLACE + document.__name__}
+    return {"$ref": REF_PREFIX + document.__name__}
 
 
 def schemas(types: Sequence[type]) -> JsonObject:
     """A schema for each of the types, and for all that they contain, by name."""
-    _, found = msgspec.json.schema_components(types, ref_template=PLACE + "{name}")
+    _, found = msgspec.json.schema_components(types, ref_template=REF_PREFIX + "{name}")
     for schema in found.values():
         _describe(schema)
     return found

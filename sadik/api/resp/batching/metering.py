@@ -56,7 +56,7 @@ def pull(
     """
     buffer, allowance = connection.buffer, connection.session.allowance
     assert allowance is not None, "only connections with a quota are metered"
-    if allowed := allowance.room():
+    if allowed := allowance.requests_left():
         first = batch.count
         try:
             return buffer.pull(batch, buffer.prefix, min(operations_max, allowed))

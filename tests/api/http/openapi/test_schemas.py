@@ -10,7 +10,7 @@ import msgspec
 from sadik.api.http import HttpLimits
 from sadik.api.http.documents.keys import BucketProperties
 from sadik.api.http.openapi import document as openapi
-from sadik.api.http.openapi.schemas import PLACE, schemas
+from sadik.api.http.openapi.schemas import REF_PREFIX, schemas
 from sadik.node.buckets import property_documents as properties
 from tests.api.openapi_checker import Checker
 from tests.node.cluster import Cluster, run
@@ -84,6 +84,6 @@ def test_documents_of_a_real_node_are_as_described() -> None:
                 "RepairStatus": operator.repair_status(),
             }
             for name, answer in answers.items():
-                assert CHECK.fits(json.loads(json.dumps(answer)), {"$ref": PLACE + name}), name
+                assert CHECK.fits(json.loads(json.dumps(answer)), {"$ref": REF_PREFIX + name}), name
 
     run(scenario())
