@@ -204,12 +204,6 @@ def test_a_table_that_cannot_be_merged_does_not_block_the_others() -> None:
         assert len(exchange(here, there)) < 10
 
 
-def test_a_malformed_gossip_message_is_refused() -> None:
-    """A peer's bytes are validated before they are used."""
-    with pytest.raises(ProtocolError):
-        Gossip([SharedWords("words")]).learn(THERE, decoded(b"\x93garbage", GossipMessage))
-
-
 def test_the_bytes_of_messages_never_change() -> None:
     """Nodes of two versions gossip with each other during an upgrade, so fields keep their positions."""
     record = Member(

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.comms.messages import Kind, encode
 from sadik.comms.transport import Identity
-from sadik.errors import InvalidRequest, QuorumMissed, Unavailable, WrongFormat
+from sadik.errors import InvalidRequest, ProtocolError, QuorumMissed, Unavailable, WrongFormat
 from sadik.ids import NodeId
 from sadik.members import gossip, ordering
 from sadik.members.bootstrap import JoinRequest, decode_answer, encode_alive, open_layout
@@ -311,8 +311,6 @@ def test_a_node_that_has_left_cannot_return_with_its_old_directory() -> None:
         await settle()
         assert old_copy.end.links == {}
         assert old_copy.end.refusals
-        assert old_copy.end.refusals
-        assert old_copy.end.refusals
         assert all("left the cluster" in reason for reason in old_copy.end.refusals)
         await old_copy.end.crash()
         await old_copy.members.stop()
@@ -444,6 +442,19 @@ def test_a_node_without_an_identity_record_is_not_a_member() -> None:
         for kind in (Kind.GOSSIP, Kind.VOTE):
             with pytest.raises(InvalidRequest, match="not a member"):
                 await joiner.call(NodeId("amber"), kind, b"", timeout_ms=1)
+        await ended(*runners)
+
+    run(scenario())
+
+
+def test_a_malformed_gossip_message_is_refused() -> None:
+    """A peer's bytes are validated before they are used."""
+
+    async def scenario() -> None:
+        runners = await started(2, clock=HandClock(), network=ScriptedNetwork())
+        with pytest.raises(ProtocolError):
+            await runners[1].end.call(NodeId("amber"), Kind.GOSSIP, b"\x93garbage", timeout_ms=1000)
+        await agreed(runners)
         await ended(*runners)
 
     run(scenario())

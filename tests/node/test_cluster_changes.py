@@ -103,9 +103,10 @@ def test_key_deleted_after_lowering_n_is_not_resurrected_by_a_former_replica() -
         async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
             first, second = cluster.preference(KEY, TEST_BUCKET)[:2]
             assert (await cluster.set(first, KEY, b"deleted", w=3, bucket=TEST_BUCKET)).ok
-            with suppress(InvalidRequest):
-                await cluster.node(first).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=2))
+            await cluster.node(first).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=2))
             await cluster.pass_s(1)
+            assert cluster.is_settled()
+            assert {cluster.node(name).buckets.properties(TEST_BUCKET).n for name in cluster.names} == {2}
             assert (
                 await cluster.update(first, KEY, lambda record: record.delete(), bucket=TEST_BUCKET) is None
             )
@@ -132,9 +133,9 @@ def test_acknowledged_write_survives_lowering_n() -> None:
             assert (await cluster.set(second, KEY, b"v", bucket=TEST_BUCKET)).ok
             await cluster.pass_s(130)
             await cluster.heal()
-            with suppress(InvalidRequest):
-                await cluster.node(second).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=1))
-            await cluster.pass_s(1)
+            await cluster.node(second).bucket_changes.set_properties(TEST_BUCKET, BucketProperties(n=1))
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            assert {cluster.node(name).buckets.properties(TEST_BUCKET).n for name in cluster.names} == {1}
             await cluster.repair()
             assert (await cluster.get(second, KEY, bucket=TEST_BUCKET)).value == b"v"
 

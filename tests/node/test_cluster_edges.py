@@ -232,10 +232,12 @@ def test_old_tombstones_do_not_go_back_and_forth_while_one_link_is_down() -> Non
 
 
 def test_exported_layout_state_can_be_loaded_again() -> None:
-    """The largest accepted timestamp must allow for a next one, or else no node may go beyond it."""
+    """No change is staged after the largest accepted timestamp, because no node could load it."""
     state = LayoutState(founded())
     last = LayoutChange("weight", A, capacity=5, stamp=(1 << 63) - 1)
     state.merge(msgspec.msgpack.encode([state.layout.encoded, [last]]))
-    with suppress(LimitReached):
+    with pytest.raises(LimitReached):
         state.stage(LayoutChange("weight", A, capacity=6))
-    LayoutState(founded()).merge(state.export())
+    loaded = LayoutState(founded())
+    loaded.merge(state.export())
+    assert loaded.staged == (last,)

@@ -196,8 +196,9 @@ def test_update_follows_a_change_of_its_coordinator(turns: int) -> None:
                 client.send(command(b"APPEND", key, b"x"))
             await cluster.turns(turns)
             learn(cluster, copying.advanced())
-            for client in [*direct, *forwarded]:
-                assert (await client.wait(1))[0] in (b":1\r\n", b":2\r\n")
+            for key, *clients in zip(keys, direct, forwarded, strict=True):
+                assert {(await client.wait(1))[0] for client in clients} == {b":1\r\n", b":2\r\n"}
+                assert (await cluster.get("n1", key)).value == b"xx"
 
     run(scenario())
 

@@ -17,10 +17,10 @@ def test_ranges_of_digests_meet_without_gap() -> None:
     assert digest_range(0, 0) == (b"", b"\xff" * 16)
 
 
-def test_range_holds_all_elements_and_not_their_key() -> None:
+def test_range_holds_all_elements_and_their_key() -> None:
     for half in (bytes(8), b"\x01" * 8, b"\xff" * 8):
         after, last = range_of(half + b"\x07" * 8)
-        assert after < half + bytes(8) <= last or half == bytes(8)
+        assert after < half + bytes(8) < half + b"\x07" * 8 <= last
         assert last == half + b"\xff" * 8
 
 

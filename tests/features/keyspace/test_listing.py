@@ -200,10 +200,16 @@ def test_an_unreachable_partition_ends_a_page_and_fails_the_next() -> None:
 
     async def scenario() -> None:
         async with Cluster(5) as cluster:
-            await fill(cluster, b"0", 300)
-            await cluster.isolate("n1")
-            with pytest.raises(Unavailable, match="no replica of partition"):
-                await pages(cluster, "n1", b"0", 10)
+            keys = await fill(cluster, b"0", 300)
+            name = cluster.node("n1").members.view.preference(0, 3)[0]
+            node = cluster.node(name)
+            view = node.members.view
+            lost = next(p for p in range(1 << view.partition_bits) if name not in view.preference(p, 3))
+            await cluster.isolate(name)
+            page = await node.listing.page(b"0", 0, len(keys))
+            assert set(page.keys) == {key for key in keys if view.partition_of(cluster.digest(key)) < lost}
+            with pytest.raises(Unavailable, match=f"no replica of partition {lost} "):
+                await node.listing.page(b"0", page.cursor, len(keys))
 
     run(scenario())
 

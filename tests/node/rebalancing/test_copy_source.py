@@ -77,16 +77,21 @@ def test_values_that_fill_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario())
 
 
-def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
+def test_a_page_does_not_time_out_at_a_low_rate() -> None:
+    """The rate asks for a longer wait than the call's timeout, so the source replies early."""
+
     async def scenario() -> None:
         async with Cluster(3) as cluster:
             await fill(cluster, range(10), size=300_000)
             takers = Fetchers(cluster)
             for name in ("n1", "n2"):
-                cluster.node(name).rebalancing_throttle.limit(10_000)
+                cluster.node(name).rebalancing_throttle.limit(1000)
+            began_s = cluster.loop.time()
             await takers.fetch_partitions("n3")
             assert not missing(cluster, "n3", range(10))
             assert not takers.copies["n3"].statistics.errors
+            # Each value would take 300 s or more at this rate. The source waits for 30 s per page.
+            assert 30 <= cluster.loop.time() - began_s < 300
 
     run(scenario())
 

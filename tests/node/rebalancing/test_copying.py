@@ -160,10 +160,15 @@ def test_constantly_written_key_does_not_keep_a_partition_incomplete() -> None:
 
             async def write() -> None:
                 while True:
-                    await cluster.set("n1", hot, b"%d" % cluster.loop.time(), bucket=TWO)
+                    previous = cluster.holds("n1", hot, TWO)
+                    assert (await cluster.set("n1", hot, b"%d" % cluster.loop.time(), bucket=TWO)).ok
+                    # The new replica is one write behind, so the key changes on both sides and still differs.
+                    cluster.put("n3", hot, previous, TWO)
 
             writing = asyncio.ensure_future(write())
             await takers.bring_all("n3")
+            assert not writing.done()
+            assert not missing(cluster, "n3", range(200))
             writing.cancel()
 
     run(scenario())
