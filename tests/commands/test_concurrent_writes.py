@@ -309,7 +309,9 @@ def test_an_increment_is_wholly_before_or_after_a_blind_write(before, increment,
         ("HSET $ f 1", {"0 0 a", "0 0 b"}),
     ],
 )
-def test_the_first_of_two_hsets_counts_a_new_field(before, allowed):
+def test_at_least_one_of_two_hsets_counts_a_new_field(before, allowed):
+    """Both may count it, because HSET runs at any replica. If only one does, the other's value remains."""
+
     async def scenario(nodes: Nodes) -> None:
         assert await histories(nodes, before, "HSET $ f a", "HSET $ f b", "HGET $ f") <= allowed
 

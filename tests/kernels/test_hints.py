@@ -113,6 +113,9 @@ def test_twins_refuse_alike(data):
         batch[index] = batch[index][: data.draw(st.integers(0, len(batch[index]) - 1))]
     results = [outcome(lambda twin=twin: twin.sift(*batch)) for twin in (native, reference)]
     assert results[0] == results[1]
+    # The template has no fixed length: it only needs to be longer than its header.
+    if index != 6 or len(batch[6]) <= reference.HEADER_BYTES:
+        assert results[0] is ValueError
 
 
 @TWINS

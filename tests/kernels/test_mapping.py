@@ -40,7 +40,7 @@ def test_an_invalid_length_or_descriptor_raises(twin: ModuleType, tmp_path: Path
 
 @TWINS
 def test_unreferenced_maps_are_unmapped(twin: ModuleType, tmp_path: Path) -> None:
-    """If a thousand maps of 1 GiB leaked, they would use up the address space."""
+    """A leaked map would keep its address range, and its file's disk space even after a deletion."""
     fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)
     for _ in range(1000):
         twin.map_file(fd, 1 << 30)

@@ -188,7 +188,10 @@ def test_9_lock_of_a_dead_process_is_released() -> None:
     files.kill()
     assert open_log(files).get(KEY) == b"v"
     files.kill()
-    files.damage(f"{DIRECTORY}/LOCK", 0, b"")
+    # The content of the file is ignored, even the id of a process that is always alive.
+    lock = files.open(f"{DIRECTORY}/LOCK", write=True)
+    lock.write_at(b"1\n", 0)
+    lock.close()
     engine = open_log(files)
     engine.close()
     assert open_log(files).get(KEY) == b"v"

@@ -17,6 +17,7 @@ from sadik.errors import StorageFailed
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import SyncRequest
 from sadik.storage.service import SyncMode, SyncService
+from tests.network import pass_ms, run
 from tests.storage.log_scenario import digest, open_log
 
 
@@ -116,7 +117,7 @@ def test_other_modes_do_not_wait(mode: SyncMode) -> None:
 def test_mode_interval_syncs_on_a_timer_and_mode_never_only_at_stop() -> None:
     """The interval's timer begins a sync when there is something to sync, and only then."""
 
-    async def run(mode: SyncMode) -> tuple[int, bool]:
+    async def scenario(mode: SyncMode) -> tuple[int, bool]:
         engine, worker, sync = service(mode)
         begun = asyncio.Event()
         submit = worker.submit
@@ -127,10 +128,15 @@ def test_mode_interval_syncs_on_a_timer_and_mode_never_only_at_stop() -> None:
 
         worker.submit = submitted  # type: ignore[method-assign]
         sync.start()
+        await pass_ms(10)
+        assert not worker.waiting
         engine.write()
+        await pass_ms(2)
+        assert begun.is_set() == (mode == "interval")
         if mode == "interval":
-            await begun.wait()
             worker.run()
+        await pass_ms(10)
+        assert not worker.waiting
         stopping = asyncio.ensure_future(sync.stop())
         if mode == "never":
             await begun.wait()
@@ -138,8 +144,8 @@ def test_mode_interval_syncs_on_a_timer_and_mode_never_only_at_stop() -> None:
         await stopping
         return engine.durable_ticket, bool(worker.waiting)
 
-    assert asyncio.run(run("interval")) == (1, False)
-    assert asyncio.run(run("never")) == (1, False)
+    assert run(scenario("interval")) == (1, False)
+    assert run(scenario("never")) == (1, False)
 
 
 def test_stop_waits_for_the_running_sync_and_then_syncs_the_rest() -> None:

@@ -29,7 +29,22 @@ def test_retired_space_is_freed_on_disk_and_in_memory() -> None:
     assert engine.count(2) == 100
 
 
-def test_seventy_thousand_flushes_of_a_bucket_leave_nothing_behind() -> None:
+def test_log_keeps_one_space_after_seventy_thousand_flushes_and_a_restart() -> None:
+    """There are more spaces than 16 bits can number."""
+    files = SimFiles()
+    engine = open_log(files, segment_bytes=1 << 23)
+    for space in range(1, 70_001):
+        engine.put(digest(1), b"n", b"%d" % space, space)
+        if space > 1:
+            engine.retire(space - 1)
+    assert (engine.statistics().keys, engine.count(70_000)) == (1, 1)
+    engine.close()
+    engine = open_log(files, segment_bytes=1 << 23)
+    assert (engine.statistics().keys, engine.count(70_000)) == (1, 1)
+    assert engine.get(digest(1)) == b"70000"
+
+
+def test_keydir_forgets_seventy_thousand_retired_spaces() -> None:
     """Each flush gives the bucket a new space, and their numbers must not fill up the index."""
     index = keydir.Keydir(1)
     handle = index.attach(bytearray(1 << 10), bytes(16), 0)
@@ -43,7 +58,7 @@ def test_seventy_thousand_flushes_of_a_bucket_leave_nothing_behind() -> None:
     assert index.spaces_known() == [70_000]
 
 
-def test_restart_after_seventy_thousand_flushes_counts_only_the_live_space() -> None:
+def test_keydir_loaded_from_seventy_thousand_spaces_counts_only_the_live_one() -> None:
     """Opening the log reads the records of all those spaces again, until compaction has dropped them."""
     index = keydir.Keydir(1)
     handle = index.attach(bytearray(1 << 10), bytes(16), 0)

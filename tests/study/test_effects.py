@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
@@ -98,7 +99,10 @@ def test_a_refused_value_would_not_have_changed_the_latency(name, value, base, r
     ],
 )
 def test_a_value_that_can_act_or_is_not_compared_is_accepted(base, varied):
-    Experiment(Setting(**base), **varied)
+    settings = Experiment(Setting(**base), **varied).settings.values()
+    assert [tuple(getattr(setting, name) for name in varied) for setting in settings] == [
+        *product(*varied.values())
+    ]
 
 
 def test_a_note_names_a_field_whose_values_gave_identical_runs():

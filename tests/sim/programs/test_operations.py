@@ -137,13 +137,15 @@ async def test_a_cancelled_call_leaves_no_change_behind(world, nodes):
     a = await nodes.open("a")
     b, _ = await nodes.open("b", a), await nodes.open("c", a)
     await asyncio.sleep(1)
+    before = states(a)["c"]
+    assert not before[1]
     for turns in range(1, 4):
         adding = asyncio.create_task(a.add_nodes("c"))
         for _ in range(turns):
             await asyncio.sleep(0)
-        adding.cancel()
+        assert adding.cancel()
     await asyncio.sleep(1)
-    before = states(a)["c"]
+    assert states(a)["c"] == before
     await form_cluster(a, b)
     assert states(a)["c"] == before
 

@@ -22,6 +22,9 @@ def test_expired_lock_matches_no_condition(sadik: Harness) -> None:
     sadik.clock.now_ms += 20
     assert sadik("DELEX", "job", "IFEQ", "mine") == b":0\r\n"
     assert sadik("DELEX", "job", "IFNE", "mine") == b":0\r\n"
+    assert sadik("SET", "job", "theirs", "NX", client=sadik.connect()) == b"+OK\r\n"
+    assert sadik("DELEX", "job", "IFEQ", "mine") == b":0\r\n"
+    assert sadik("GET", "job") == b"$6\r\ntheirs\r\n"
 
 
 def test_delex_with_ifne_no_condition_or_invalid_conditions(sadik: Harness) -> None:

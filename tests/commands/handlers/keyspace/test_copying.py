@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.api.resp_node import NIL, OK, bulk, command, running
 from tests.api.typed_replies import expected, flat, needs_redis, replies
@@ -15,8 +16,9 @@ from tests.node.cluster import Cluster, run
 NO_KEY = b"-ERR no such key\r\n"
 
 
+@pytest.mark.parametrize("ttl_ms", [None, 5000])
 @pytest.mark.parametrize("name", [b"COPY", b"RENAME", b"RENAMENX"])
-def test_all_siblings_are_copied_with_expiry_and_metadata(name):
+def test_all_siblings_are_copied_with_expiry_and_metadata(name, ttl_ms):
     """This also holds in a bucket with a default TTL, which applies only to new values."""
 
     async def scenario():
@@ -30,6 +32,7 @@ def test_all_siblings_are_copied_with_expiry_and_metadata(name):
             before = [value[-3:] for value in world.record(b"old").siblings()]
             assert [payload for _, _, payload in before] == [b"typed", b"second", b"first"]
             assert before[0] == (1_900_000_000_000, b"type", b"typed")
+            await world.node.bucket_changes.set_properties(b"0", BucketProperties(ttl_ms=ttl_ms))
             assert await client.call(name, b"old", b"new") == (OK if name == b"RENAME" else b":1\r\n")
             assert [value[-3:] for value in world.record(b"new").siblings()] == before
             assert await client.call(b"EXISTS", b"old") == (b":1\r\n" if name == b"COPY" else b":0\r\n")

@@ -49,20 +49,27 @@ def test_keys_that_cannot_be_stored_are_refused(sadik: Harness, command: str) ->
 
 
 def test_scan_walks_every_key_once_from_any_cursor(sadik: Harness) -> None:
-    """The cursor is the whole state, so a restart in between changes nothing."""
+    """The cursor is the whole state, so a node that has not seen the earlier pages can continue a scan."""
     names = [b"key%d" % number for number in range(60)]
     for name in names:
         sadik("SET", name, "v")
     sadik("SET", "gone", "v")
     sadik("DEL", "gone")
     found: list[bytes] = []
-    cursor = b"0"
+    cursor, replies = b"0", {}
     while True:
-        cursor, page = decode(sadik("SCAN", cursor, "COUNT", 7))
+        replies[cursor] = sadik("SCAN", cursor, "COUNT", 7)
+        cursor, page = decode(replies[cursor])
         found += page
         if cursor == b"0":
             break
     assert sorted(found) == sorted(names)
+    assert len(replies) > 2
+    with Harness() as fresh:
+        for name in [*names, b"gone"]:
+            fresh("SET", name, "v")
+        fresh("DEL", "gone")
+        assert {cursor: fresh("SCAN", cursor, "COUNT", 7) for cursor in reversed(replies)} == replies
     assert sorted(decode(sadik("KEYS", "key1*"))) == sorted(
         name for name in names if name.startswith(b"key1")
     )
