@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -113,7 +113,7 @@ class Nemesis(Faults):
     def __init__(self, trial: Trial, machines: Machines) -> None:
         super().__init__(trial, machines)
         self._spares = [name for name in machines.names if name not in trial.ports]
-        # The new machines whose join is not committed yet. Only a node of the layout can be replaced.
+        # The new machines whose layout change is not committed yet. Only a node of the layout can be replaced.
         self._joining: set[str] = set()
         self._layout = asyncio.Lock()
         self._leaving: set[str] = set()
@@ -306,14 +306,18 @@ class Nemesis(Faults):
             await self.operator.ask("DELETE", "/v1/layout/stage")
         return is_committed
 
+    async def _add_spare(self, change_for: Callable[[str], dict[str, Any]], rng: random.Random) -> bool:
+        """Start a new machine, and commit the layout change that adds it."""
+        self._joining.add(name := self._spares[0])
+        is_committed = await self._change_layout(change_for(await self._start_spare()), rng)
+        self._joining.remove(name)
+        return is_committed
+
     async def join(self, rng: random.Random) -> bool:
         """Add a node."""
         if not self._spares:
             return False
-        self._joining.add(name := self._spares[0])
-        is_committed = await self._change_layout({"action": "join", "node": await self._start_spare()}, rng)
-        self._joining.remove(name)
-        return is_committed
+        return await self._add_spare(lambda spare: {"action": "join", "node": spare}, rng)
 
     async def lose_newcomer(self, rng: random.Random) -> bool:
         """Kill a node while it joins, and end the rebalancing by force. The node returns afterwards."""
@@ -355,8 +359,9 @@ class Nemesis(Faults):
         async with self._reserving(*[name] * is_dead):
             if is_dead:
                 self._machines.kill(name)
-            change = {"action": "replace", "node": name, "with": await self._start_spare()}
-            is_committed = await self._change_layout(change, rng)
+            is_committed = await self._add_spare(
+                lambda spare: {"action": "replace", "node": name, "with": spare}, rng
+            )
             if is_dead and name not in (await self.operator.layout_nodes() or [name]):
                 del self._trial.ports[name]
         return is_committed
