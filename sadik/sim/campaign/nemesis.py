@@ -113,7 +113,7 @@ class Nemesis(Faults):
     def __init__(self, trial: Trial, machines: Machines) -> None:
         super().__init__(trial, machines)
         self._spares = [name for name in machines.names if name not in trial.ports]
-        # The new machines whose layout change is not committed yet. Only a node of the layout can be replaced.
+        # The new machines that are not in the layout yet, and so cannot be replaced.
         self._joining: set[str] = set()
         self._layout = asyncio.Lock()
         self._leaving: set[str] = set()
