@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 
 import pytest
 
@@ -41,6 +42,12 @@ def test_every_number_has_a_unit_or_is_a_count(component):
             assert "bytes" in option.name or option.name.endswith("_rate_max") or option.is_memory
         if option.kind == "milliseconds":
             assert option.name.endswith("_ms")
+        if type(option.default) in (int, float):
+            assert option.kind in ("bytes", "milliseconds", "count"), option.name
+        if option.kind == "count":
+            # The first sentence of the help says what the number is.
+            words = f"{option.name.replace('_', ' ')} {option.help.partition('. ')[0]}"
+            assert not re.search(r"\b(bytes|[KMG]iB|ms|(milli)?seconds|minutes|hours|percent)\b", words)
 
 
 def test_every_option_has_help_text():

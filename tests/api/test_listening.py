@@ -105,7 +105,10 @@ def test_closed_listener_releases_its_port() -> None:
 def test_clients_are_accepted_one_by_one_if_bulk_accept_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     """Running out of descriptors is left to the event loop, which detects it and backs off."""
 
+    attempts = []
+
     def out_of_descriptors(listener: socket.socket) -> object:
+        attempts.append(listener)
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(socket.socket, "accept", out_of_descriptors)
@@ -115,6 +118,8 @@ def test_clients_are_accepted_one_by_one_if_bulk_accept_fails(monkeypatch: pytes
         listener = await listen(accepted, Address("127.0.0.1", 0))
         clients = connect_clients(listener, 3)
         transports = await accepted.meet(3)
+        assert [t.get_extra_info("peername") for t in transports] == [c.getsockname() for c in clients]
+        assert len(attempts) == 3, "one failed bulk accept per client"
         listener.close()
         await close_all(*clients, *transports)
 

@@ -7,11 +7,14 @@ import os
 import subprocess
 import sys
 
+import click
 import pytest
 
 import sadik as package
+from sadik.cli.main import command as program
 from sadik.cli.main import main
 from sadik.cli.remote import Remote
+from sadik.cli.session import RemoteCommand
 from tests.cli.scripted_node import MEMBERS, Answer, is_one_line
 
 
@@ -86,10 +89,19 @@ def test_bare_program_shows_its_commands(sadik):
 
 def test_every_command_has_help(sadik):
     """Commands that contact a node also list the shared options."""
-    for name in ("status", "get", "repair"):
-        result = sadik(name, "--help")
-        assert result.code == 0
-        assert "--node HOST:PORT" in result.out
+
+    def check(item, *path):
+        result = sadik(*path, "--help")
+        assert result.code == 0, path
+        assert item.help.split()[0] in result.out, path
+        if isinstance(item, RemoteCommand) or path in (("status",), ("get",), ("repair",)):
+            assert "--node HOST:PORT" in result.out, path
+        if isinstance(item, click.Group):
+            context = click.Context(item)
+            for name in item.list_commands(context):
+                check(item.get_command(context, name), *path, name)
+
+    check(program())
 
 
 def invoke(*arguments, **environment):

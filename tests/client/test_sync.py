@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sadik.client import Client, Session, SyncClient, SyncSession
+from sadik.client import Client, Limits, Session, SyncClient, SyncSession
 from sadik.errors import InvalidRequest, Unavailable
 from tests.client.fake_nodes import (
     SILENCE,
@@ -58,9 +58,17 @@ def test_calls_wait_for_their_answers():
 
 
 def test_threads_share_a_client():
-    """Their calls run concurrently."""
-    node = FakeNode(answer_by_key)
-    with running_in_thread(node), SyncClient([node.address]) as client, ThreadPoolExecutor(8) as threads:
+    """Their calls run concurrently: the node answers only when all eight threads have asked."""
+
+    def answer_eight_at_once(command):
+        return b"" if len(node.commands) % 8 else b"".join(map(answer_by_key, node.commands[-8:]))
+
+    node = FakeNode(answer_eight_at_once)
+    with (
+        running_in_thread(node),
+        SyncClient([node.address], limits=Limits(connections_max=1)) as client,
+        ThreadPoolExecutor(8) as threads,
+    ):
         found = list(threads.map(lambda number: client.session().get(f"k{number}").value, range(200)))
         assert found == [b"value of k%d" % number for number in range(200)]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sadik.comms.handshake import (
@@ -192,15 +192,19 @@ def test_dialling_the_wrong_node_is_refused_with_both_names() -> None:
 
 
 @given(payload=st.binary(max_size=100), kind=st.integers(1, 6))
+@example(
+    payload=only_frame(sides()[1].on_challenge(only_frame(sides()[0].challenge()))).payload, kind=Kind.HELLO
+)
 def test_arbitrary_frames_crash_neither_side(payload: bytes, kind: int) -> None:
-    """The only allowed outcomes are a reply and a ProtocolError."""
+    """The only allowed outcomes are a reply, a refusal and a ProtocolError. No peer is accepted."""
     frame = Frame(kind, 0, payload)
     us, them = sides()
     for handle in (us.on_hello, them.on_challenge, them.on_answer):
         try:
-            handle(frame)
+            outcome = handle(frame)
         except ProtocolError:
             continue
+        assert isinstance(outcome, bytes if handle == them.on_challenge else Refuse)
 
 
 BAD_NAMES = ["", "x" * 65, "a b", "a\n", "ä", "../etc"]

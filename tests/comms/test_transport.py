@@ -11,7 +11,6 @@ import uvloop
 from sadik.comms import links
 from sadik.comms.messages import BULK, DATA, LANES
 from sadik.config import ClusterConfig
-from sadik.settings import Address
 from tests import network
 from tests.certificates import certificates_of_this_machine
 from tests.comms.worlds import PAYLOAD_BYTES_MAX, Node, SimulatedWorld, World, identity
@@ -495,10 +494,12 @@ def test_empty_queue_accepts_one_frame_of_any_length(run: Run) -> None:
 
 def test_stopped_transport_ignores_a_second_stop_and_an_introduction(run: Run) -> None:
     async def scenario(world: World) -> None:
-        a = await world.node("a")
+        a, b = await world.node("a"), await world.node("b")
         await a.transport.stop()
         await a.transport.stop()
-        a.transport.introduce(Address("127.0.0.1", 1))
+        a.transport.introduce(b.address)
         await world.settle()
+        assert b.transport.port_statistics().accepted == 0
+        assert a.recorder.events == []
 
     run(scenario)

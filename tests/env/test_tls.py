@@ -308,7 +308,7 @@ def test_stream_is_the_same_however_it_is_fragmented(
         stream.connection_made(wire)
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = contexts.dialling.wrap_bio(incoming, outgoing, server_hostname="localhost")
-        unsent = list(texts)
+        unsent, is_damaged = list(texts), False
         for _ in range(4):
             with suppress(ssl.SSLError):
                 client.do_handshake()
@@ -321,6 +321,7 @@ def test_stream_is_the_same_however_it_is_fragmented(
             data = outgoing.read()
             if damage is not None and len(data) > damage[0]:
                 data = data[: damage[0]] + damage[1] + data[damage[0] :]
+                is_damaged = True
             position, turn = 0, 0
             while position < len(data):
                 length = cuts[turn % len(cuts)]
@@ -328,12 +329,16 @@ def test_stream_is_the_same_however_it_is_fragmented(
                 position, turn = position + length, turn + 1
             incoming.write(wire.sent)
             wire.sent = b""
+        if is_damaged and not wire.ended:
+            # Damage to a record's length shows only when that many bytes have arrived.
+            stream.data_received(bytes(1 << 15))
+        assert wire.ended == is_damaged
         whole = b"".join(texts)
         assert whole.startswith(app.heard)
-        if damage is None:
+        if not is_damaged:
             assert app.heard == whole
         stream.connection_lost(None)
-        assert len(app.lost) == 1
+        assert [type(error) for error in app.lost] == [TlsError if is_damaged else type(None)]
 
     asyncio.run(scenario())
 

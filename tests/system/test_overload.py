@@ -15,6 +15,7 @@ import redis
 
 from benchmarks.compare.cold_data import drop_from_page_cache
 from benchmarks.compare.overload import burst, requests_of
+from sadik.config import NodeConfig
 from sadik.testing import Cluster
 from tests.system.cluster_harness import get
 
@@ -87,8 +88,10 @@ def test_a_cold_list_is_read_ahead(start_node, in_script):
     assert major_faults(node) - before < 1000, "of 5,000 pages"
 
 
-def test_a_burst_of_large_writes_succeeds_despite_backpressure_from_peers():
+def test_a_burst_of_large_writes_succeeds_although_it_exceeds_the_peer_queue_limit():
+    """Whether a write has to wait depends on timing. ``test_admission_control.py`` checks the waiting."""
     gate, value = threading.Barrier(200), bytes(1 << 20)
+    assert gate.parties * len(value) > 2 * NodeConfig().peers.peer_queue_bytes_max
     with Cluster(3) as cluster, ThreadPoolExecutor(200) as pool:
 
         def write(command, number):

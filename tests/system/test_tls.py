@@ -59,7 +59,7 @@ def test_every_client_connects_with_tls_or_gets_a_clear_error(
             assert sadik_client.get("greeting").value == b"hello"
     assert sadik("--node", http, "--tls-ca", ca, "get", "greeting") == 0
     assert capsys.readouterr().out.strip() == "hello"
-    sadik("--node", http, "--tls-ca", ca, "doctor")
+    assert sadik("--node", http, "--tls-ca", ca, "doctor") == 1
     assert "expires within a day" in capsys.readouterr().out
 
     # Clients without TLS are told why they fail.

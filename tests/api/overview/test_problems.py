@@ -178,8 +178,12 @@ def test_harmless_values_are_not_reported() -> None:
     assert problems_of(nodes) == []
 
 
-def test_replicas_sharing_a_host_are_reported_if_there_are_other_hosts() -> None:
-    """Four nodes on three hosts are fine, and so is a cluster on a single machine."""
+def test_replicas_sharing_a_host_are_reported() -> None:
+    """Three replicas need three hosts, so four nodes on three hosts are fine."""
+    nodes = {name: {**node, "host": "laptop"} for name, node in healthy_nodes().items()}
+    assert problems_of(nodes) == [
+        ("warning", "Replicas of the same keys share a host: n1, n2 and n3 on laptop"),
+    ]
     nodes = healthy_nodes()
     nodes["n3"]["host"] = nodes["n2"]["host"]
     assert problems_of(nodes) == [

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from sadik.kernels import digest, versions
 from sadik.node.data.items import digest_of_name
 from sadik.node.data.records import Record
+from sadik.node.node import READ_BYTES_MAX
 from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp.conversations import (
@@ -830,6 +831,7 @@ def test_replies_in_flight_are_limited_in_bytes() -> None:
             assert replies[1] == OK
             assert replies[2:202] == [bulk(value)] * 200
             assert replies[202] == bulk(b"x")
+            assert client.transport.unsent_max <= READ_BYTES_MAX + MIB, "the replies of one batch"
 
     asyncio.run(scenario())
 

@@ -120,12 +120,13 @@ def test_aiocache(port: int) -> None:
             assert await cache.clear(namespace="app")
             assert not await cache.exists("b")
 
-            running = most = 0
-            async with RedLock(cache, "slow", lease=2):
-                running += 1
-                most = max(most, running)
-                running -= 1
-            assert most == 1
+            async with RedLock(cache, "slow", lease=60):
+                token = await cache.raw("get", "app:slow-lock")
+                assert token
+                # A contender gives up after its own lease. It neither takes nor releases the lock.
+                async with RedLock(cache, "slow", lease=0.01):
+                    assert await cache.raw("get", "app:slow-lock") == token
+                assert await cache.raw("get", "app:slow-lock") == token
             assert await cache.get("slow-lock") is None
             await cache.set("stock", 10)
             async with OptimisticLock(cache, "stock") as lock:

@@ -108,11 +108,10 @@ def test_refusal_instead_of_100_ends_the_connection() -> None:
         )
         refused = await client.answer()
         assert refused.status == 503
-        http.coordinator.is_ready = True
-        if refused.headers.get("connection") != "close":
-            # Reuse a connection that the server left open, as Go's client did until CVE-2024-24791 was fixed.
-            again = await client.request("GET", "/health")
-            assert again.status == 200
+        # Go's client reused a connection without this header until CVE-2024-24791 was fixed.
+        assert refused.headers.get("connection") == "close"
+        await client.send(b"x" * 1000 + b"GET /health HTTP/1.1\r\n" + HOST + b"\r\n")
+        assert await client.closed()
 
     run(test)
 
