@@ -52,16 +52,14 @@ def test_count_that_would_fill_the_memory_is_refused(count: object) -> None:
 
 def test_collection_is_replaced_completely_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The old members are gone, and no part erases an earlier one."""
-    parts, write = [], whole_collections.Replacement.__call__
-    monkeypatch.setattr(
-        whole_collections.Replacement, "__call__", lambda *given: parts.append(1) or write(*given)
-    )
+    parts, partial = [], whole_collections.Partial
+    monkeypatch.setattr(whole_collections, "Partial", lambda *given: parts.append(1) or partial(*given))
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 7)
     monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 7)
     found = replies_to(
         "sadd other x y", "sunionstore other s", "scard other", "sismember other x", "spop other 60"
     )
-    assert len(parts) > 50 // 7
+    assert len(parts) >= 50 // 7
     assert found[1:4] == [50, 50, 0]
     assert sorted(found[4]) == FILL[2:]
 
