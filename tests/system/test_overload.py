@@ -92,7 +92,10 @@ def test_a_burst_of_large_writes_succeeds_although_it_exceeds_the_peer_queue_lim
     """Whether a write has to wait depends on timing. ``test_admission_control.py`` checks the waiting."""
     gate, value = threading.Barrier(200), bytes(1 << 20)
     assert gate.parties * len(value) > 2 * NodeConfig().peers.peer_queue_bytes_max
-    with Cluster(3) as cluster, ThreadPoolExecutor(200) as pool:
+    # A write stays in memory until its third replica has answered. If a busy machine starves that replica,
+    # the burst reaches the default limit of this memory, which refuses writes by design.
+    options = ["--in-flight-bytes-max", "2GiB"]
+    with Cluster(3, options=options) as cluster, ThreadPoolExecutor(200) as pool:
 
         def write(command, number):
             with redis.Redis.from_url(f"redis://{cluster.nodes['n1'].resp}", socket_timeout=60) as client:
