@@ -32,6 +32,12 @@ LONG_TTL_MS: Final = 30 * 86_400_000
 _IMPATIENT_SHARE: Final = 0.4
 _STIRRED_STEPS: Final = 2
 """A thread takes this many steps at its initial speed when a fault begins."""
+_TRANSFER_ROUND_TRIPS: Final = 5000
+"""With drawn page sizes, a final read is repeated for at least this many round trips.
+
+A strongly consistent partition serves nothing until a majority has its records. At one record per page, the
+largest collections of the workloads take thousands of round trips to copy.
+"""
 
 
 class Workload(ABC):
@@ -219,8 +225,13 @@ class Workload(ABC):
 
     async def audit(self, *words: Word) -> Call:
         """Send a final read. A recovered cluster must answer it."""
-        call = await self.auditor.insist(*words)
-        is_full = self.properties.bytes_max and str(call.reply).startswith("QUOTA")
-        if not (call.done or is_full):
-            self.report(Law.NO_TRAP, f"the recovered cluster failed to serve {call}")
-        return call
+        plan = self.trial.plan
+        until_ms = self.trial.now_ms() + (_TRANSFER_ROUND_TRIPS * plan.link_ms if plan.pages else 0)
+        while True:
+            call = await self.auditor.insist(*words)
+            is_full = self.properties.bytes_max and str(call.reply).startswith("QUOTA")
+            if call.done or is_full:
+                return call
+            if self.trial.now_ms() >= until_ms:
+                self.report(Law.NO_TRAP, f"the recovered cluster failed to serve {call}")
+                return call
