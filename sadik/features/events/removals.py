@@ -15,7 +15,8 @@ from another node (``note``), so a timeout that is too short costs only messages
 
 A node that reconnects to the cluster does not know yet which nodes have subscribers. Its events would miss
 those subscribers, and its reports would stop the other replicas from announcing. So it defers its checks
-until it has the report that each node sends on a new connection.
+until it has the report that each node sends on a new connection. With ``w=local``, a node also announces
+while it is cut off. It never reports those events to the nodes that it reaches later, for the same reason.
 
 A removal passes through these states. A wait also ends once some node has announced it.
 
@@ -201,12 +202,20 @@ class RemovalAnnouncer(Feature):
     def _report(self) -> None:
         """Send all connected nodes the ids of the events that this node has announced in this turn."""
         events, self._unreported = self._unreported, []
-        self._reported += events
+        if not events:
+            return
+        if not self._is_cut_off():
+            self._reported += events
         self._send(sorted(self._linked), events)
+
+    def _is_cut_off(self) -> bool:
+        return not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
 
     def _on_link_up(self, peer: Identity) -> None:
         """Send a new peer this node's recent events, and defer checks if this node was cut off."""
-        was_cut_off = not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
+        # The events of this turn were published without the new link.
+        self._report()
+        was_cut_off = self._is_cut_off()
         self._linked[peer.node] = peer.actor
         if not self.is_on:
             return
@@ -320,6 +329,10 @@ class RemovalAnnouncer(Feature):
 
         The read would have seen any extension to a later time, because the replicas still keep those.
         """
+        if self._deferring_since_ns is not None:
+            # This node has reconnected during the read.
+            self.check(removal)
+            return
         removal.announce()
         # This has no effect after an eviction, whose number is a timestamp, far above any time in ms.
         if removal.field is None:
