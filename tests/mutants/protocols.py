@@ -93,6 +93,11 @@ PROTOCOLS = {
         "features/collections/test_endings.py",
         "features/consistent/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
     ),
+    "events": Protocol(
+        "features/events/removals.py features/events/expiry_checks.py",
+        "features/events/test_*.py",
+        "commands/test_expiry_and_eviction_events.py commands/monitoring/test_events.py",
+    ),
     "refill": Protocol(
         "node/rebalancing/refills.py node/rebalancing/copy_*.py",
         "node/rebalancing/test_refill*.py node/rebalancing/test_copy_*.py",
