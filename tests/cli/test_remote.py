@@ -98,7 +98,7 @@ def test_unanswered_write_exits_with_3_and_an_unanswered_read_with_1(sadik, scri
 
 @pytest.mark.parametrize(("outcome", "code"), [("unknown", 3), ("refused", 1)])
 def test_missed_quorum_reports_its_outcome_and_reasons(sadik, scripted, outcome, code):
-    """Whether a retry is safe depends on the outcome, so both the exit code and the message give it."""
+    """The exit code and the message both give the outcome, which tells a caller if a retry is safe."""
     members = {"required": 2, "received": 1, "replicas": [{"node": "n2", "reason": "node is down"}]}
     answer = problem(503, "UNAVAILABLE", "too few replicas answered", outcome=outcome, **members)
     scripted.on("PUT", "/v1/kv/0/key", answer)

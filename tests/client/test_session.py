@@ -1,4 +1,4 @@
-"""What a session sends and returns: contexts, siblings, options, and per-key failures."""
+"""The requests and results of a session: contexts, siblings, options, and per-key failures."""
 
 from __future__ import annotations
 

@@ -113,7 +113,7 @@ def read_all() -> list[Transcript]:
 
 
 def fits(expected: str, reply: Any) -> bool:
-    """Whether a reply matches the transcript's expectation."""
+    """Return True if a reply matches the transcript's expectation."""
     return _fits(ast.parse(expected, mode="eval").body, reply)
 
 

@@ -242,7 +242,7 @@ async def pair(world: SimulatedWorld, *names: str) -> tuple[Node, ...]:
 
 
 def one_link(node: Node, other: Node, lane: int) -> bool:
-    """Whether the two nodes hold the two ends of the same connection."""
+    """Return True if the two nodes hold the two ends of the same connection."""
     ends = [node.transport._up[lane].get(other.name), other.transport._up[lane].get(node.name)]
     match ends:
         case [Link(wire=near), Link(wire=far)]:

@@ -237,7 +237,7 @@ class Evictor(BackgroundWorker):
             if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
                 self._active[bucket.name] = cache
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
-                # Throttle the writes at once, because a burst may last long before the next step.
+                # Throttle the writes at once, because a burst can add much data before the next step.
                 if not bucket.is_write_throttled:
                     self._apply_backpressure(cache)
 

@@ -615,7 +615,7 @@ def test_full_disk_refuses_each_write_and_still_serves_reads() -> None:
                 assert is_error(replies[index], b"OOM"), replies[index]
             old = bulk(b"old")
             assert [replies[index] for index in (0, 2, 4, 5, 7, 9)] == [old, old, NIL, b":3\r\n", old, old]
-            # The same holds for a bucket that does not exist yet.
+            # Repeat the check in a bucket that does not exist yet.
             other = world.connect()
             other.send(
                 command(b"SELECT", b"7")

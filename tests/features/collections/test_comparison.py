@@ -104,7 +104,7 @@ class Pair:
         return ends
 
     async def ask(self, need: int = 1) -> bool:
-        """Whether the first node has all writes that the second one has."""
+        """Return True if the first node has all writes that the second one has."""
         (end,) = self.begin(need=need)
         await asyncio.wait([end], timeout=1)
         self.comparisons[0].on_tick(1 << 62)

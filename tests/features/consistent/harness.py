@@ -52,7 +52,7 @@ def term_of(cluster, key):
 
 
 def is_at_rest(cluster, under_load=False):
-    """Whether all live replicas follow one leader, which is the first replica if that is up."""
+    """Return True if all live replicas follow one leader, which is the first replica if that is up."""
     if not cluster.is_settled() or any(
         BUCKET not in cluster.node(name).strong.buckets for name in cluster.running
     ):

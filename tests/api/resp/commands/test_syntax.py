@@ -37,7 +37,7 @@ def test_syntax_agrees_with_arity_and_keys(row: Command) -> None:
 
 
 def varies(argument: Argument) -> bool:
-    """Whether the argument can take more than its minimum number of words."""
+    """Return True if the argument can take more than its minimum number of words."""
     sizes = {part.counts() for part in argument.parts}
     uneven = argument.kind == "oneof" and len(sizes) > 1
     return argument.optional or argument.multiple or uneven or any(map(varies, argument.parts))
