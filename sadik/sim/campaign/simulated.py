@@ -17,7 +17,7 @@ from sadik.api import logins
 from sadik.api.overview import report
 from sadik.config import NodeConfig
 from sadik.errors import StorageError
-from sadik.ids import node_of
+from sadik.ids import node_of, stamp_ms
 from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
 from sadik.sim.campaign.page_sizes import changed, drawn_page_sizes
@@ -107,6 +107,11 @@ class SimulatedMachines:
     def now_ms(self) -> float:
         """The true Unix time."""
         return true_ms(self._cluster.loop) + self._leapt_ms
+
+    def fence_ms(self) -> int:
+        """The time of the highest takeover fence of any serving node."""
+        fences = (node.node.store.backdating.fence for node in self._nodes.values() if node.up)
+        return stamp_ms(max(fences, default=0))
 
     def _on_start(self, node: SimNode) -> None:
         self._steps.watch_expiry(node)
@@ -316,6 +321,7 @@ def simulate(
             tell(f"{machines.now_ms() / 1000 % 1000:8.3f}  {text}")
 
     trial = Trial(plan, machines.now_ms, tell_with_time if tell else None)
+    trial.fence_ms = machines.fence_ms
 
     def on_exception(loop: Any, context: dict[str, Any]) -> None:
         if not (trace.stopped or isinstance(context.get("exception"), CrashPoint)):

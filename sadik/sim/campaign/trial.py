@@ -95,6 +95,8 @@ class Trial:
         episodes_ended: The number of episodes that are over.
         ever_eventual: The buckets that have been eventually consistent at any time.
         slowest_ms: The longest round trip that any link has had.
+        fence_ms: Returns the time of the latest takeover fence (``node/data/fence.py``). Coordinators also
+            change outside the fault periods, when a demoted node returns. 0 with real processes.
     """
 
     def __init__(
@@ -107,6 +109,7 @@ class Trial:
         self.ports: dict[str, Ports] = {}
         self.is_over = self.holds_tickets = False
         self.slowest_ms = plan.link_ms
+        self.fence_ms: Callable[[], float] = lambda: 0
         self.fault_periods, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.events_unreliable, self.site_cut_only = Periods(), Periods()
         self.sloppy_local = {

@@ -61,7 +61,7 @@ async def test_archive_is_cleaned_up_after_the_first_act_and_removals_persist(mo
     assert violated(workload.trial) == {law} - {None}
 
 
-async def collect(monkeypatch, taken, kept, *, increment=1, period="", **options):
+async def collect(monkeypatch, taken, kept, *, increment=1, period="", fence_age_ms=1000, **options):
     """Race blind writes of 100 against resets that return ``taken`` and leave ``kept``."""
 
     def answer(node, name, *_):
@@ -71,6 +71,7 @@ async def collect(monkeypatch, taken, kept, *, increment=1, period="", **options
         return replies.get(name.removeprefix("H"), "OK")
 
     sent, workload = script_replies(monkeypatch, answer), workload_of("counters", **options)
+    workload.trial.fence_ms = lambda: workload.trial.now_ms() - fence_age_ms
     for _ in range(40):
         if period:
             # The fault begins while the requests are in flight.
@@ -94,6 +95,8 @@ async def collect(monkeypatch, taken, kept, *, increment=1, period="", **options
         ("1", "0", {"increment": REFUSED}, False),
         ("1", "0", {"skew_ms": 400}, True),
         ("1", "0", {"skew_ms": 500}, False),
+        ("1", "0", {"fence_age_ms": 100}, True),
+        ("1", "0", {"fence_age_ms": 100, "skew_ms": 200}, False),
         ("1", "0", {"period": "fault_periods"}, False),
         ("1", "0", {"period": "sloppy"}, False),
     ],

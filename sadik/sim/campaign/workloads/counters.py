@@ -93,13 +93,15 @@ class Counters(Workload):
     def _is_within_reach(self, write: Call, update: Call, read: Call) -> bool:
         """Whether the race can be checked: all calls succeeded, close in time, and without a fault.
 
-        Within ``SERIES_REACH``, a counter's new series is backdated below the blind write.
+        A counter's new series is backdated below the blind write only within ``SERIES_REACH``, and never
+        below the fence of a takeover.
         """
         trial = self.trial
         times = write.start_ms - trial.plan.skew_ms, read.end_ms
         return (
             all(call.done for call in (write, update, read))
             and update.end_ms - times[0] < stamp_ms(SERIES_REACH)
+            and trial.fence_ms() < times[0]
             and not (trial.fault_periods.overlaps(*times) or trial.is_sloppy(self.bucket, *times))
         )
 
