@@ -407,7 +407,7 @@ class Cluster:
         is_site_down = not any(pool and pool.site == self._site for pool in self._usable)
         must_stay = is_local and not operation.was_stale
 
-        def rank(pool: Pool) -> tuple[int, ...]:
+        def rank(pool: Pool) -> tuple[int | str, ...]:
             is_shunned, is_remote = pool.shunned(now), pool.site != self._site
             leaves = must_stay and (is_remote or (is_shunned and is_site_down))
             return (
@@ -416,6 +416,8 @@ class Cluster:
                 is_shunned,
                 pool not in self._usable,
                 is_remote,
+                # Each site has its own coordinators, so the clients of a lost site must all pick the same.
+                pool.site if is_local else "",
                 pool.in_flight,
             )
 

@@ -223,6 +223,22 @@ def test_python_client_uses_the_home_or_its_own_site_and_fails_over_when_that_is
     at_distance(CROSS_SITE_MS, scenario, nodes=4, zones=2, slots=False)
 
 
+@pytest.mark.parametrize("count", [3, 6])
+def test_python_clients_of_a_lost_site_agree_on_another_and_so_keep_their_order(count):
+    async def scenario(sites):
+        nodes, own = sites.cluster.nodes, sites.at("z1")
+        await sites.set_bucket("ids", n={"z0": 2, "z1": 2, "z2": 2}, r="local", w="local")
+        seeds, other_seed = [nodes[name].address for name in own], nodes[sites.at("z2")[0]].address
+        async with Client(seeds, bucket="ids") as first, Client([*seeds, other_seed], bucket="ids") as second:
+            for name in own:
+                nodes[name].kill()
+            await asyncio.sleep(3)
+            numbers = await asyncio.gather(*(client.counter("id").add(1) for client in [first, second] * 8))
+            assert sorted(numbers) == list(range(1, 17))
+
+    at_distance(CROSS_SITE_MS, scenario, nodes=count, zones=3, slots=False)
+
+
 @pytest.mark.parametrize("count", [2, 4])
 def test_session_reads_its_own_write_from_the_site_that_it_failed_over_to(count):
     async def scenario(sites):

@@ -98,6 +98,10 @@ def quorums_intersect(
         return False
     # A site needs no other site while its own nodes are linked, or all but one of three replicas.
     here = [name for name in trial.ports if trial.sites[name] == bucket.site]
+    is_down = all(path in broken for path in permutations(trial.ports, 2) if path[0] in here)
+    if is_down and bucket.name in trial.failover_buckets:
+        # Its clients may move to a site that lacks the latest writes.
+        return False
     paths = [path for path in permutations(here, 2) if path in broken]
     return not paths or (
         copies[bucket.site] > 2 and any(all(node in path for path in paths) for node in here)

@@ -76,6 +76,7 @@ class Trial:
         split: The periods in which even an update may miss another one, because fallbacks may answer for a
             majority of a key's primaries, or a replica has lost its data.
         sloppy_local: By bucket with ``local`` quorums, the periods in which those may not intersect.
+        failover_buckets: The buckets with a Python client, which uses another site while its own is down.
         site_cut_only: The periods in which a cut between sites, or its end, is the only fault. Each site that
             takes over can reach the writes of the period, so a client that stays with its node reads all its
             own writes.
@@ -115,6 +116,7 @@ class Trial:
         self.sloppy_local = {
             bucket.name: Periods() for bucket in plan.buckets if bucket.properties.get("r") == "local"
         }
+        self.failover_buckets: set[str] = set()
         self.sites: dict[str, str] = {}
         self.leavers: set[str] = set()
         self._buckets = {bucket.name: bucket for bucket in plan.buckets}

@@ -42,6 +42,16 @@ def test_broken_links_are_a_partition_only_if_fallbacks_may_replace_two_nodes(no
     assert trial.split.is_open == is_split
 
 
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_the_loss_of_a_single_node_site_excuses_only_clients_that_move_to_another(fails_over):
+    bucket = BucketPlan("b", ("counters",), properties={"r": "local", "w": "local"}, site="z0")
+    trial = Trial(TrialPlan(1, 3, (bucket,), ()), lambda: 0.0)
+    trial.ports, trial.sites = dict.fromkeys("abc"), {"a": "z0", "b": "z1", "c": "z2"}
+    trial.failover_buckets = {"b"} if fails_over else set()
+    with Outages(trial).during([("a", "b"), ("a", "c")]):
+        assert trial.sloppy_local["b"].is_open == fails_over
+
+
 @pytest.mark.parametrize(("paths", "nodes"), [("ab ac", "bc"), ("ab ac ad", "")])
 def test_events_may_be_lost_briefly_on_the_broken_links_of_a_node_that_has_others(paths, nodes):
     trial = Trial(plan_of(), lambda: 0.0)

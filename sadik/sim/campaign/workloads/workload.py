@@ -104,6 +104,7 @@ class Workload(ABC):
 
     def python_client(self) -> PythonClient:
         """A new Python client of the workload's bucket."""
+        self.trial.failover_buckets.add(self.bucket)
         self._clients.append(client := PythonClient(self.trial, self.bucket, self.rng))
         return client
 
