@@ -119,7 +119,7 @@ class Routes:
 
     | cache | key | of the quorum sizes, the value depends on |
     |---|---|---|
-    | ``_serving`` | the rule, and whether R is the default | that alone |
+    | ``_serving`` | the rule, and whether R is a majority or more | that alone |
     | ``_update_coordinators`` | all rules (``_rules``) | none: with ``w=local``, R does not affect relaying |
     | ``_for_clients`` | the rule | none |
     | ``_direct`` | all rules, R, W and PR | those |
@@ -219,20 +219,21 @@ class Routes:
             return None
         if (routes := self.for_bucket(bucket)) is not self:
             return routes.serving(bucket)
-        key = self.inputs.rule(bucket), bucket.properties.r is None
+        rule, r = self.inputs.rule(bucket), bucket.properties.r
+        key = rule, r is None or (isinstance(r, int) and r > rule.targets.n // 2)
         if key not in self._serving:
             self._serving[key] = self._serving_by(*key)
         return self._serving[key]
 
-    def _serving_by(self, rule: RoutingRule, has_default_r: bool) -> ServingSites:
-        """Compute ``serving``. The default R is a majority."""
+    def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
+        """Compute ``serving``. With ``reads_majority``, R is at least a majority, as by default."""
         sites_by_side = [self._sites_of(rule, side) for side in _sides(rule.targets)]
         quorums = [
             self._write_quorums(rule, side, sites)
             for side, sites in zip(_sides(rule.targets), sites_by_side, strict=True)
         ]
         sites, current = sites_by_side[0], quorums[0]
-        is_relayed = self._relayed_partitions(rule, has_default_r, sites, quorums)
+        is_relayed = self._relayed_partitions(rule, reads_majority, sites, quorums)
         if not rule.has_serving_site:
             return ServingSites(None, quorums, is_relayed, reads=current)
         reads, needs_anti_entropy = self._read_quorums(rule, sites, current)
@@ -257,7 +258,7 @@ class Routes:
         return local
 
     def _relayed_partitions(
-        self, rule: RoutingRule, has_default_r: bool, sites: Integers, quorums: list[LocalQuorums]
+        self, rule: RoutingRule, reads_majority: bool, sites: Integers, quorums: list[LocalQuorums]
     ) -> Mask:
         """Return the partitions whose commands a peer must run, because this node lacks links.
 
@@ -267,8 +268,8 @@ class Routes:
         | bucket | a partition is relayed if |
         |---|---|
         | ``w=local`` | its quorum is sloppy, and a primary of its group is indirect |
-        | another W, default R | a primary is indirect, and no majority is linked (``_lacks_majority``) |
-        | another W, explicit R | never for its quorum, even if R is a majority: it accepts sloppy quorums |
+        | another W, R >= majority | a primary is indirect, and no majority is linked (``_lacks_majority``) |
+        | another W, another R | never for its quorum: it accepts sloppy quorums |
         | any with a serving site | also if no primary of that site is linked |
         """
         targets = rule.targets
@@ -277,7 +278,7 @@ class Routes:
             for side, local in zip(_sides(targets), quorums, strict=True):
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
-        elif has_default_r:
+        elif reads_majority:
             is_relayed |= self._lacks_majority(targets)
         if rule.has_serving_site:
             is_relayed |= _lacks_linked_primary(targets, sites)
