@@ -16,6 +16,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
 from buffers cimport acquire
+from keys cimport digest_text
 
 
 cdef extern from "blake3.h":
@@ -136,6 +137,13 @@ cdef class Tree:
 
     def update(self, digest, uint64_t old, uint64_t new):
         self.change(self.locate(digest), old, new)
+
+    def add(self, key, value):
+        cdef uint8_t digest[DIGEST]
+        cdef uint64_t fingerprint[2]
+        digest_text(NULL, 0, key, "a key", digest)
+        digest_text(digest, DIGEST, value, "a value", <uint8_t*>fingerprint)
+        self.change(leaf_number(digest, self.skip, self.bits), 0, fingerprint[0] or 1)
 
     def update_many(self, Py_ssize_t count, digests, olds, news):
         check_count(count)

@@ -10,6 +10,7 @@ from libc.string cimport memcmp, memcpy
 
 from buffers cimport Py_buffer, PyBuffer_Release, acquire, acquire_writable
 from hasher cimport call_hasher, hash_into
+from keys cimport acquire_text, digest_text
 
 from sadik.errors import InvalidRequest
 
@@ -48,6 +49,9 @@ cdef enum:
     SLOT_BITS = 14
     # Fewer inputs than this are faster one at a time than in eight lanes, most of them idle.
     LANES_MIN = 3
+    # `digest_each` copies its inputs to the stack in groups of at most this many items and bytes.
+    GROUP_ITEMS = 256
+    GROUP_BYTES = 32768
     # The bytes of the partition number that follows the name of a single-partition bucket.
     PARTITION_BYTES = 2
 
@@ -214,6 +218,43 @@ def digest_many(Py_ssize_t count, data, starts, lengths, out, hasher=None):
             PyBuffer_Release(&starts_view)
     finally:
         PyBuffer_Release(&data_view)
+
+
+def digest_each(items, str what not None, bytes prefixes=None):
+    cdef tuple inputs = tuple(items)
+    cdef Py_ssize_t count = len(inputs), prefix_length = 0 if prefixes is None else B3_DIGEST
+    if prefixes is not None and len(prefixes) != B3_DIGEST * count:
+        raise ValueError(f"{len(prefixes)} bytes of prefixes (16 each) do not match {count} items")
+    cdef bytes digests = PyBytes_FromStringAndSize(NULL, B3_DIGEST * count)
+    cdef uint8_t* out = <uint8_t*>PyBytes_AS_STRING(digests)
+    cdef const uint8_t* prefix = <const uint8_t*>PyBytes_AS_STRING(prefixes or b"")
+    cdef uint8_t group[GROUP_BYTES]
+    cdef int64_t starts[GROUP_ITEMS]
+    cdef int64_t lengths[GROUP_ITEMS]
+    cdef Py_ssize_t i, length, waiting = 0, used = 0
+    cdef Py_buffer view
+    for i in range(count):
+        acquire_text(inputs[i], &view, what)
+        length = prefix_length + view.len
+        if waiting == GROUP_ITEMS or used + length > GROUP_BYTES:
+            digest_slices(waiting, group, GROUP_BYTES, <const char*>starts, <const char*>lengths, out)
+            out += B3_DIGEST * waiting
+            waiting = used = 0
+        if length > GROUP_BYTES:
+            PyBuffer_Release(&view)
+            digest_text(prefix, prefix_length, inputs[i], what, out)
+            out += B3_DIGEST
+        else:
+            if prefix_length:
+                memcpy(group + used, prefix, 16)
+            memcpy(group + used + prefix_length, view.buf, view.len)
+            PyBuffer_Release(&view)
+            starts[waiting], lengths[waiting] = used, length
+            waiting += 1
+            used += length
+        prefix += prefix_length
+    digest_slices(waiting, group, GROUP_BYTES, <const char*>starts, <const char*>lengths, out)
+    return digests
 
 
 cdef inline Py_ssize_t key_bytes(const uint8_t* name, Py_ssize_t length) noexcept nogil:

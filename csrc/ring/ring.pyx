@@ -10,7 +10,15 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from buffers cimport Py_buffer, PyBuffer_Release, acquire, acquire_writable
+from keys cimport digest_text
 
+
+cdef extern from "blake3.h" nogil:
+    int b3_path
+    int b3_path_best()
+    uint64_t swap_bytes64 "__builtin_bswap64"(uint64_t word)
+
+b3_path = b3_path_best()
 NO_NODE = 0xFFFFFFFF
 
 cdef enum:
@@ -36,6 +44,14 @@ cdef void* allocate(Py_ssize_t count, size_t size) except NULL:
 cdef inline uint64_t whole(object token) except? 1:
     # The C conversion alone would truncate a float, and silently choose the wrong owner.
     return PyNumber_Index(token)
+
+
+cdef inline uint64_t token_of_key(object key, object token_of) except? 1:
+    cdef uint64_t digest[2]
+    if token_of is not None:
+        return whole(token_of(key))
+    digest_text(NULL, 0, key, "a key", <uint8_t*>digest)
+    return swap_bytes64(digest[0])
 
 
 cdef uint32_t dense_labels(const char* labels, Py_ssize_t count, uint32_t* out):
@@ -366,6 +382,37 @@ cdef class Ring:
             Py_INCREF(node)
             PyTuple_SET_ITEM(nodes, i, node)
         return nodes
+
+    def names_for(self, key, Py_ssize_t n, tuple names not None, up=None, token_of=None, /):
+        check_list(n)
+        if len(names) != self.node_count:
+            raise ValueError(f"{len(names)} names do not match {self.node_count} nodes")
+        cdef uint64_t token = token_of_key(key, token_of)
+        if up is not None:
+            return self.names_up(token, n, names, up)
+        cdef Py_ssize_t i, found = self.pick(self.find(token), n, NULL)
+        cdef tuple listed = PyTuple_New(found)
+        for i in range(found):
+            name = names[self.picked[i]]
+            Py_INCREF(name)
+            PyTuple_SET_ITEM(listed, i, name)
+        return listed
+
+    cdef tuple names_up(self, uint64_t token, Py_ssize_t n, tuple names, up):
+        # A test of `up` may run Python code that uses this ring, so no scratch space is read after one.
+        cdef const uint32_t* row = self.row_of(self.find(token))
+        cdef list listed = []
+        cdef tuple everyone = None
+        cdef Py_ssize_t i
+        for i in range(self.present_count):
+            if i == self.row:
+                everyone = self.preference(token, min(self.present_count, LIST_MAX))
+            name = names[row[i] - 1 if everyone is None else <Py_ssize_t>everyone[i]]
+            if name in up:
+                listed.append(name)
+            if len(listed) == n or i + 1 == LIST_MAX:
+                break
+        return tuple(listed)
 
     def preference_many(self, Py_ssize_t count, tokens, Py_ssize_t n, out, up=None):
         cdef Py_buffer tokens_view, out_view, up_view

@@ -16,9 +16,13 @@ keys and the next exchange correct. Source: Dynamo 4.7.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
-from sadik.arguments import as_bytes
+import numpy as np
+
+from sadik.arguments import as_bytes, several
+from sadik.errors import InvalidRequest
 from sadik.kernels import digest as digest_kernel
 from sadik.kernels import merkle
 from sadik.kernels.buffers import Buffer
@@ -55,6 +59,20 @@ class MerkleTree(merkle.Tree):
             if total:
                 tree.update(tree.leaf_range(leaf)[0], 0, total)
         return tree
+
+    def add_many(self, keys: Iterable[Buffer | str], values: Iterable[Buffer | str]) -> None:
+        """``add`` each key with its value. This is several times as fast, and changes nothing if it fails.
+
+        Raises:
+            InvalidRequest: The numbers of keys and values differ, or a text has a lone surrogate.
+        """
+        keys, values = tuple(several(keys, "keys")), tuple(several(values, "values"))
+        if len(keys) != len(values):
+            raise InvalidRequest(f"each key needs one value, but there are {len(keys)} and {len(values)}")
+        digests = digest_kernel.digest_each(keys, "a key")
+        hashes = np.frombuffer(digest_kernel.digest_each(values, "a value", digests), np.uint64)
+        # As in ``fingerprint``: the first half of each hash, but never 0.
+        self.update_many(len(keys), digests, None, np.maximum(hashes[::2], np.uint64(1)).data)
 
     def differences(self, other: MerkleTree) -> list[int]:
         """Leaves in which two local trees differ, ascending. Raises as ``differing_leaves``."""

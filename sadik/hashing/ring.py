@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import array
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate
 from numbers import Real
 from typing import Any, cast
 
@@ -23,7 +22,7 @@ import numpy.typing as npt
 
 from sadik.arguments import as_bytes, several
 from sadik.errors import InvalidRequest
-from sadik.hashing.digest import BLAKE3, HashFunction, token_of
+from sadik.hashing.digest import BLAKE3, Blake3, HashFunction, token_of
 from sadik.hashing.placement import EqualPartitions, Node, RandomTokens, Strategy, partition_ends
 from sadik.kernels import digest as digest_kernel
 from sadik.kernels import ring as ring_kernel
@@ -46,7 +45,17 @@ class Ring:
         kernel: Lookups by token, single and in batches.
     """
 
-    __slots__ = ("_indexes", "_names", "function", "kernel", "nodes", "owners", "strategy", "tokens")
+    __slots__ = (
+        "_indexes",
+        "_is_blake3",
+        "_names",
+        "function",
+        "kernel",
+        "nodes",
+        "owners",
+        "strategy",
+        "tokens",
+    )
 
     def __init__(
         self,
@@ -71,6 +80,8 @@ class Ring:
         self._indexes = {node.name: index for index, node in enumerate(self.nodes)}
         self.strategy = strategy
         self.function = function
+        # The kernel then computes the tokens itself. A subclass may define them differently.
+        self._is_blake3 = type(function) is Blake3 and type(self).token is Ring.token
         try:
             self.tokens = np.array(_integers("Q", tokens), dtype=np.uint64)
             self.owners = np.array(_integers("I", owners), dtype=np.uint32)
@@ -210,7 +221,7 @@ class Ring:
 
     def owner(self, key: bytes | str) -> str:
         """The node that owns a key: the first of its preference list."""
-        return self._names[self.kernel.owner(self.token(key))]
+        return self.kernel.names_for(key, 1, self._names, None, None if self._is_blake3 else self.token)[0]
 
     def preference_list(
         self, key: bytes | str, n: int, *, up: Container[str] | None = None
@@ -228,33 +239,24 @@ class Ring:
         """
         if n < 1:
             raise InvalidRequest(f"a preference list must have at least 1 node, not {n}")
-        alive = None
-        if up is not None:
-            if isinstance(several(up, "nodes that are up"), Iterator):
-                # Each test for a name would consume a part of it.
-                up = set(cast("Iterator[str]", up))
-            alive = bytes([name in up for name in self._names])
-        return tuple([self._names[index] for index in self.kernel.preference(self.token(key), n, alive)])
+        if up is not None and type(up) is not set and isinstance(several(up, "nodes that are up"), Iterator):
+            # Each test for a name would consume a part of it.
+            up = set(cast("Iterator[str]", up))
+        return self.kernel.names_for(key, n, self._names, up, None if self._is_blake3 else self.token)
 
     def preference_lists(self, keys: Sequence[bytes | str], n: int) -> npt.NDArray[np.uint32]:
         """The preference lists of many keys: uint32 indexes, shape (len(keys), n), padded with ``NO_NODE``.
 
-        Cost: 50 ns a key for short keys, and what it takes to join them.
         Raises:
             InvalidRequest: ``n`` < 1.
         """
         if n < 1:
             raise InvalidRequest(f"a preference list must have at least 1 node, not {n}")
         count = len(several(keys, "keys"))
-        try:
-            data = b"".join(cast("Sequence[bytes]", keys))
-        except TypeError:
-            keys = encoded = [_encoded(key, "a key") for key in keys]
-            data = b"".join(encoded)
-        lengths = np.fromiter(map(len, keys), dtype=np.int64, count=count)
-        starts = np.fromiter(accumulate(map(len, keys), initial=0), dtype=np.int64, count=count + 1)
-        digests = bytearray(16 * count)
-        self.function.hash_many(count, data, starts.data, lengths.data, digests)
+        if type(self.function) is Blake3:
+            digests = digest_kernel.digest_each(keys, "a key")
+        else:
+            digests = b"".join([self.function.digest(_encoded(key, "a key")) for key in keys])
         tokens = bytearray(8 * count)
         digest_kernel.tokens(count, digests, tokens)
         lists = np.empty((count, n), dtype=np.uint32)

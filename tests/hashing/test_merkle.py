@@ -6,7 +6,10 @@ import random
 
 import pytest
 
+from sadik.errors import InvalidRequest
+from sadik.hashing import hash_function
 from sadik.hashing.merkle import Descent, MerkleTree, fingerprint
+from sadik.kernels.reference import merkle as reference
 
 
 def random_items(count: int, seed: int) -> dict[bytes, int]:
@@ -102,3 +105,33 @@ def test_fingerprints_distinguish_keys_with_the_same_value():
     assert ours.differences(theirs) == [ours.leaf_of(first)]
     assert fingerprint(first, b"value") != fingerprint(first, b"other")
     assert 0 < fingerprint(first, b"") < 1 << 64
+
+
+def test_added_keys_give_the_root_of_their_digests_and_fingerprints() -> None:
+    rng, digest = random.Random(1), hash_function("blake3").digest
+    items = {rng.randbytes(24): rng.randbytes(size) for size in (*range(300), 1008, 1009, 40_000)}
+    items |= {"größe".encode(): b"text", b"text": "größe".encode()}
+    expected = tree_of({digest(key): fingerprint(digest(key), value) for key, value in items.items()})
+    keys, values = [*list(items)[:-2], "größe", "text"], [*list(items.values())[:-2], "text", "größe"]
+    single, batch, twin = MerkleTree(), MerkleTree(), reference.Tree()
+    for key, value in zip(keys, values, strict=True):
+        single.add(key, value)
+        twin.add(key, value)
+    batch.add_many(keys, iter(values))
+    batch.add_many([], [])
+    assert single.root() == batch.root() == twin.root() == expected.root()
+
+
+@pytest.mark.parametrize(
+    ("keys", "values", "text"),
+    [
+        (["a", "b"], ["x"], "there are 2 and 1"),
+        ("ab", ["x", "y"], "keys must be a list"),
+        (["a", "b"], ["x", "\ud800"], "a value contains a lone surrogate"),
+    ],
+)
+def test_a_refused_batch_adds_nothing(keys: list[str], values: list[str], text: str) -> None:
+    tree = MerkleTree()
+    with pytest.raises(InvalidRequest, match=text):
+        tree.add_many(keys, values)
+    assert tree.root() == MerkleTree().root()

@@ -139,3 +139,36 @@ REFUSED = {
 def test_impossible_ring_is_refused(case: str) -> None:
     with pytest.raises(InvalidRequest):
         REFUSED[case]()
+
+
+def test_only_the_nodes_along_the_preference_list_are_tested_for_being_up() -> None:
+    ring, tested = Ring.from_nodes([f"n{number}" for number in range(100)], 4), []
+
+    class Up:
+        def __contains__(self, name: str) -> bool:
+            tested.append(name)
+            # A lookup within a lookup must not disturb it.
+            ring.preference_list(name, 50)
+            return len(tested) > 9
+
+    assert ring.preference_list("key", 3, up=Up()) == ring.preference_list("key", 12)[9:]
+    assert tuple(tested) == ring.preference_list("key", 12)
+
+
+def test_a_subclass_may_define_the_tokens_of_keys() -> None:
+    class ByPrefix(Ring):
+        def token(self, key: str) -> int:
+            return super().token(key.partition(":")[0])
+
+    ring, plain = ByPrefix.from_nodes(NAMES), Ring.from_nodes(NAMES)
+    for number in range(20):
+        assert ring.preference_list(f"cart:{number}", 3) == plain.preference_list("cart", 3)
+        assert ring.owner(f"cart:{number}") == plain.owner("cart")
+
+
+def test_a_rebuilt_partitioned_ring_moves_ten_times_as_many_keys_as_a_join() -> None:
+    names, keys = [f"node{number}" for number in range(11)], [f"key{number}" for number in range(5000)]
+    ring = Ring.partitioned(names[:10])
+    for larger, share in (ring.join(names[10]), 0.09), (Ring.partitioned(names), 0.91):
+        changed = sum(ring.owner(key) != larger.owner(key) for key in keys)
+        assert changed / len(keys) == pytest.approx(share, abs=0.02)

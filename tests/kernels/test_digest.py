@@ -366,3 +366,18 @@ def test_key_digests_of_a_batch_equal_those_of_single_keys(twin, hasher):
     for wrong in (b"", names[5][:-1], names[5] + b"\1element"):
         with pytest.raises(InvalidRequest):
             twin.key_digests([names[0], wrong])
+
+
+def test_objects_of_any_kind_and_size_are_hashed_as_their_bytes(twin: ModuleType) -> None:
+    """The sizes cross the limits of a block, a chunk, and a group of inputs."""
+    sizes = [*range(600), 1007, 1008, 1009, 1025, 20_000, 20_000, 32_752, 32_753, 32_768, 32_769, 5]
+    items = [*map(pattern, sizes), "text", "größe", bytearray(b"array"), array.array("I", [1, 2])]
+    plain = [item.encode() if isinstance(item, str) else bytes(item) for item in items]
+    digests = [reference.digest(data) for data in plain]
+    assert twin.digest_each(iter(items), "a key") == b"".join(digests)
+    assert twin.digest_each(items, "a value", b"".join(digests)) == b"".join(
+        reference.digest(prefix + data) for prefix, data in zip(digests, plain, strict=True)
+    )
+    assert twin.digest_each([], "a key", b"") == b""
+    with pytest.raises(ValueError, match="do not match 1 items"):
+        twin.digest_each([b"key"], "a key", bytes(15))

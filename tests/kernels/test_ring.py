@@ -7,6 +7,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from blake3 import blake3
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -242,3 +243,18 @@ def test_unaligned_arrays_are_accepted(twin: ModuleType) -> None:
     out = bytearray(1 + 16)
     ring.preference_many(2, tokens, 2, memoryview(out)[1:])
     assert out[1:] == words(0, 1, 1, 2).tobytes()
+
+
+@pytest.mark.parametrize("up", [None, set(), {"n3"}, {f"n{node}" for node in range(0, 12, 2)}])
+def test_a_key_leads_to_the_names_of_its_preference_list(twin: ModuleType, up: set[str] | None) -> None:
+    ring = unlabelled_ring(twin, [step * 2**59 for step in range(24)], [*range(12)] * 2)
+    names = tuple(f"n{node}" for node in range(12))
+    alive = bytes(up is None or name in up for name in names)
+    for key in ("", "key", "größe", "x" * 2000):
+        token = int.from_bytes(blake3(key.encode()).digest(8))
+        for n in (1, 3, 9, 20):
+            expected = tuple(names[node] for node in ring.preference(token, n, alive))
+            assert ring.names_for(key, n, names, up) == ring.names_for(key.encode(), n, names, up) == expected
+            assert ring.names_for(token, n, names, up, int) == expected
+    with pytest.raises(ValueError, match="11 names do not match 12 nodes"):
+        ring.names_for("key", 1, names[1:])

@@ -21,17 +21,19 @@ from __future__ import annotations
 import operator
 import sys
 from binascii import crc_hqx
+from collections.abc import Iterable
 from typing import Final
 
 from blake3 import blake3
 
+from sadik.arguments import as_bytes
 from sadik.errors import InvalidRequest
 from sadik.kernels.buffers import Buffer, Hasher
 
 __all__ = [
-    "DIGEST_BYTES", "PATHS", "SLOTS", "address_digest", "address_name", "apply_tags", "digest", "digest_many",
-    "element_digest", "element_name", "key_digests", "key_slot", "name_digest", "name_digests", "name_under",
-    "tokens", "use_path",
+    "DIGEST_BYTES", "PATHS", "SLOTS", "address_digest", "address_name", "apply_tags", "digest", "digest_each",
+    "digest_many", "element_digest", "element_name", "key_digests", "key_slot", "name_digest", "name_digests",
+    "name_under", "tokens", "use_path",
 ]  # fmt: skip
 
 DIGEST_BYTES: Final = 16
@@ -121,6 +123,26 @@ def digest_many(
         if start < 0 or length < 0 or start + length > len(source):
             raise ValueError(f"slice {i} ({start}, {length}) is out of bounds for {len(source)} bytes")
         target[16 * i : 16 * i + 16] = digest_by(hasher, source[start : start + length])
+
+
+def digest_each(items: Iterable[Buffer | str], what: str, prefixes: bytes | None = None) -> bytes:
+    """The concatenated digests of Python objects, hashed as by ``digest_many``. Text stands for its UTF-8.
+
+    Args:
+        what: Names an item in error messages, such as "a key".
+        prefixes: 16 bytes for each item, which are hashed before it.
+    Raises:
+        InvalidRequest: A text has a lone surrogate.
+        ValueError: ``prefixes`` has the wrong length.
+    """
+    items = tuple(items)
+    if prefixes is not None and len(prefixes) != DIGEST_BYTES * len(items):
+        raise ValueError(f"{len(prefixes)} bytes of prefixes (16 each) do not match {len(items)} items")
+    digests = []
+    for i, item in enumerate(items):
+        data = as_bytes(item, what) if isinstance(item, str) else bytes(memoryview(item))
+        digests.append(digest((prefixes or b"")[DIGEST_BYTES * i : DIGEST_BYTES * (i + 1)] + data))
+    return b"".join(digests)
 
 
 def tokens(count: int, digests: Buffer, out: Buffer) -> None:

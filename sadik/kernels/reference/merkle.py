@@ -30,6 +30,7 @@ from typing import Final
 from blake3 import blake3
 
 from sadik.kernels.buffers import Buffer
+from sadik.kernels.reference.digest import digest_each
 
 FANOUT: Final = 32
 """The number of children of an inner node."""
@@ -127,6 +128,17 @@ class Tree:
                 raise OverflowError("fingerprint")
         leaf = self.leaf_of(digest)
         self._leaves[leaf] = (self._leaves[leaf] - old + new) % _UINT64_SPAN
+
+    def add(self, key: Buffer | str, value: Buffer | str) -> None:
+        """Insert a key that the tree does not have yet. Text stands for its UTF-8.
+
+        The key's digest is its BLAKE3 hash. Its fingerprint hashes that digest followed by the value.
+
+        Raises:
+            InvalidRequest: A text has a lone surrogate.
+        """
+        digest = digest_each([key], "a key")
+        self.update(digest, 0, int.from_bytes(digest_each([value], "a value", digest)[:8], "little") or 1)
 
     def update_many(self, count: int, digests: Buffer, olds: Buffer | None, news: Buffer) -> None:
         """Apply ``update`` to many keys. ``olds=None`` means that all keys are new.

@@ -19,9 +19,12 @@ import operator
 import struct
 import sys
 from bisect import bisect_left
-from typing import Final
+from collections.abc import Callable, Container
+from itertools import islice
+from typing import Any, Final
 
 from sadik.kernels.buffers import Buffer
+from sadik.kernels.reference.digest import digest_each
 
 NO_NODE: Final = 0xFFFFFFFF
 """Pads a preference list that has fewer nodes than were requested."""
@@ -121,6 +124,29 @@ class Ring:
         n = _number(n, 1, _LIST_MAX, "n")
         alive = self._alive(up)
         return tuple(node for node in self._order(position) if alive[node])[:n]
+
+    def names_for(
+        self,
+        key: Buffer | str,
+        n: int,
+        names: tuple[str, ...],
+        up: Container[str] | None = None,
+        token_of: Callable[[Any], int] | None = None,
+        /,
+    ) -> tuple[str, ...]:
+        """Like ``preference``, but from a key to node names. Text stands for its UTF-8.
+
+        Args:
+            names: The name of each node.
+            up: Other names are left out. Only the names along the preference list are tested.
+            token_of: Returns a key's token. None stands for the first 8 bytes of BLAKE3, big-endian.
+        """
+        n = _number(n, 1, _LIST_MAX, "n")
+        if len(names) != self.node_count:
+            raise ValueError(f"{len(names)} names do not match {self.node_count} nodes")
+        token = int.from_bytes(digest_each([key], "a key")[:8]) if token_of is None else token_of(key)
+        listed = (names[node] for node in self._order(self.position(token)))
+        return tuple(islice((name for name in listed if up is None or name in up), n))
 
     def preference_many(
         self, count: int, tokens: Buffer, n: int, out: Buffer, up: Buffer | None = None
