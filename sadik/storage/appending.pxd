@@ -18,5 +18,7 @@ cdef class Appender:
     cdef _append(self, LogTail writer, bytes records)
     @cython.locals(written=Py_ssize_t)
     cdef _write(self, LogTail writer, tail, bytes records)
+    @cython.locals(writer=LogTail, tail=int64_t, record=bytes)
+    cpdef write_record(self, digest, name, value, space, flags)
     @cython.locals(writer=LogTail, tail=int64_t, records=bytes)
     cpdef write_batch(self, count, digests, names, name_starts, name_lengths, values, value_offsets, spaces, flags)

@@ -35,6 +35,10 @@ _HEAD_BYTES: Final = _RECORD_BYTES + len(HEAD_NAME) + HEAD.size
 _HEAD_FLAGS: Final = segment.FLAG_STEP | segment.FLAG_SYSTEM
 
 
+def _encode_record(seq: int, fields: tuple[Any, ...], writer: Writer) -> bytes:
+    return writer.codec.encode(writer.tail, seq, *fields)
+
+
 def _encode_batch(seq: int, arrays: tuple[Any, ...], writer: Writer) -> bytes:
     return writer.codec.encode_batch(writer.tail, seq, *arrays)
 
@@ -99,6 +103,20 @@ class Appender:
         self._writer: Writer = self._no_segment
 
     # Records.
+
+    def write_record(self, digest: Buffer, name: Buffer, value: Buffer, space: int, flags: int) -> int:
+        writer = self._writer
+        if writer.needs_space_check:
+            self._check_free_space()
+        tail, seq = writer.tail, self._log.seq_next
+        try:
+            record = writer.codec.encode(tail, seq, digest, name, value, space, flags)
+            if tail + len(record) > writer.limit:
+                raise OverflowError
+        except OverflowError:
+            fields = digest, name, value, space, flags
+            writer, record = self._encode_slowly(partial(_encode_record, seq, fields))
+        return self._append(writer, record)
 
     def write_batch(
         self,

@@ -294,12 +294,9 @@ class LogEngine:
         return self._appender.write_step(batch, removed, system)
 
     def put(self, digest: Buffer, name: Buffer, value: Buffer, space: int = 0, flags: int = 0) -> int:
-        if flags & ~segment.FLAG_DEAD:
+        if flags and flags != segment.FLAG_DEAD:
             raise InvalidRequest(f"flags must be 0 or FLAG_DEAD, not {flags}")
-        seq = self._log.seq_next
-        return self._appender.write_records(
-            lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, space, flags)
-        )
+        return _appender_of(self).write_record(digest, name, value, space, flags)
 
     def put_many(self, items: Sequence[tuple[bytes, bytes, bytes]], space: int = 0) -> int:
         seq = self._log.seq_next
