@@ -2,7 +2,7 @@
 
 Each round compares and merges 1,000 pairs of clocks with three actors each. Two actors of a pair are the
 same. ``test_sadik_version_sets`` is the same native code as a node runs it: it also checks both encoded sets,
-and merges a value of 100 bytes from each.
+and merges a value of 100 bytes from each. The floor calls two built-in methods.
 """
 
 from __future__ import annotations
@@ -28,23 +28,17 @@ _RNG = random.Random(2)
 PAIRS = [(counters(_RNG, ["n1", "n2", "n3"]), counters(_RNG, ["n2", "n3", "n4"])) for _ in range(1000)]
 
 
-def compare_dicts(left: Counters, right: Counters) -> str:
-    left_more = right_more = False
-    for actor in left.keys() | right.keys():
-        ours, theirs = left.get(actor, 0), right.get(actor, 0)
-        if ours > theirs:
-            left_more = True
-        elif theirs > ours:
-            right_more = True
-    return ("equal", "after", "before", "concurrent")[left_more + 2 * right_more]
-
-
 def merge_dicts(left: Counters, right: Counters) -> Counters:
-    merged = dict(left)
+    merged = left.copy()
     for actor, counter in right.items():
         if counter > merged.get(actor, 0):
             merged[actor] = counter
     return merged
+
+
+def compare_and_merge_dicts(left: Counters, right: Counters) -> tuple[str, Counters]:
+    merged = merge_dicts(left, right)
+    return ("equal", "after", "before", "concurrent")[(merged != right) + 2 * (merged != left)], merged
 
 
 EXPECTED = [("concurrent", merge_dicts(left, right)) for left, right in PAIRS]
@@ -71,10 +65,11 @@ def test_sadik_version_sets(benchmark: Any) -> None:
 
 
 def test_plain_python(benchmark: Any) -> None:
-    found = benchmark(
-        lambda: [(compare_dicts(left, right), merge_dicts(left, right)) for left, right in PAIRS]
-    )
-    assert found == EXPECTED
+    assert benchmark(lambda: [compare_and_merge_dicts(left, right) for left, right in PAIRS]) == EXPECTED
+
+
+def test_floor(benchmark: Any) -> None:
+    assert len(benchmark(lambda: [(left.get(""), right.get("")) for left, right in PAIRS])) == len(PAIRS)
 
 
 def test_vectorclock(benchmark: Any) -> None:

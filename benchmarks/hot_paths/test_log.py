@@ -1,7 +1,8 @@
 """Hot path 4: the log, with its checksums and its index in memory.
 
-A store has 100,000 keys of 16 bytes, with values of 100 bytes. Each round writes 1,000 random keys and reads
-1,000 others, key by key or in two batches. Nothing is synced, and all files are in the page cache.
+A store has 100,000 keys of 16 bytes, with values of 100 bytes. Each round puts or gets 1,000 random keys,
+one by one or in a batch. Nothing is synced, and all files are in the page cache. LMDB writes through its
+memory map, and has one transaction for each call. The floor writes to a file, or looks a key up in a dict.
 ``benchmarks/compare/engines.py`` compares more stores, sizes and loads.
 """
 
@@ -20,10 +21,7 @@ import pytest
 
 from sadik.storage.log_engine import LogEngine
 
-pytestmark = [
-    pytest.mark.benchmark(group="4. the log: 1,000 writes and 1,000 reads"),
-    pytest.mark.parametrize("calls", ["single", "batch"]),
-]
+pytestmark = pytest.mark.parametrize("calls", ["single", "batch"])
 
 COUNT, ROUNDS = 1000, 100
 VALUE = bytes(range(100))
@@ -31,65 +29,110 @@ HEADER = struct.Struct("<IHI")
 """Of a plain record: the checksum, and the lengths of key and value."""
 
 
-def measure(
-    benchmark: Any, write: Callable[[list[bytes]], object], read: Callable[[list[bytes]], Any]
-) -> None:
-    rng = random.Random(1)
-    keys = [rng.randbytes(16) for _ in range(100 * COUNT)]
-    for first in range(0, len(keys), COUNT):
-        write(keys[first : first + COUNT])
-
-    def choose() -> tuple[tuple[list[bytes], ...], dict[str, Any]]:
-        return (rng.sample(keys, COUNT), rng.sample(keys, COUNT)), {}
-
-    def one_round(written: list[bytes], asked: list[bytes]) -> Any:
-        write(written)
-        return read(asked)
-
-    assert benchmark.pedantic(one_round, setup=choose, rounds=ROUNDS) == [VALUE] * COUNT
+Keys = list[bytes]
+Measure = Callable[[Callable[[Keys], object], Callable[[Keys], Any]], None]
 
 
-def measure_single(benchmark: Any, put: Callable[[bytes], object], get: Callable[[bytes], Any]) -> None:
-    measure(benchmark, lambda keys: [*map(put, keys)], lambda keys: [*map(get, keys)])
+@pytest.fixture(params=["put", "get"])
+def measure(request: pytest.FixtureRequest, benchmark: Any) -> Measure:
+    """Fills a store through its function that writes keys, and times that or the one that reads them."""
+    benchmark.group = f"4. the log: 1,000 {request.param}s"
+
+    def run(write: Callable[[Keys], object], read: Callable[[Keys], Any]) -> None:
+        rng = random.Random(1)
+        keys = [rng.randbytes(16) for _ in range(100 * COUNT)]
+        for first in range(0, len(keys), COUNT):
+            write(keys[first : first + COUNT])
+        work = write if request.param == "put" else read
+        benchmark.pedantic(work, setup=lambda: ((rng.sample(keys, COUNT),), {}), rounds=ROUNDS)
+        assert read(keys[:COUNT]) == [VALUE] * COUNT
+
+    return run
 
 
-def test_sadik(benchmark: Any, tmp_path: Path, calls: str) -> None:
+def each(call: Callable[[bytes], Any]) -> Callable[[Keys], list[Any]]:
+    return lambda keys: [*map(call, keys)]
+
+
+def test_sadik(measure: Measure, tmp_path: Path, calls: str) -> None:
     with closing(LogEngine.open(str(tmp_path / "log"))) as log:
         if calls == "single":
-            measure_single(benchmark, lambda key: log.put(key, key, VALUE), log.get)
+            measure(each(lambda key: log.put(key, key, VALUE)), each(log.get))
         else:
-            measure(benchmark, lambda keys: log.put_many([(key, key, VALUE) for key in keys]), log.get_many)
+            measure(lambda keys: log.put_many([(key, key, VALUE) for key in keys]), log.get_many)
 
 
-def test_plain_python(benchmark: Any, tmp_path: Path, calls: str) -> None:
+def test_plain_python(measure: Measure, tmp_path: Path, calls: str) -> None:
     """One file that grows, and a dict of the places of its records."""
     places: dict[bytes, tuple[int, int]] = {}
     at = 0
     with (tmp_path / "log").open("a+b", buffering=0) as file:
+        descriptor = file.fileno()
 
-        def write(keys: list[bytes]) -> None:
+        def put(key: bytes) -> None:
+            nonlocal at
+            record = HEADER.pack(zlib.crc32(body := key + VALUE), len(key), len(VALUE)) + body
+            places[key] = len(record), at
+            at += os.write(descriptor, record)
+
+        def put_many(keys: Keys) -> None:
             nonlocal at
             records = []
             for key in keys:
-                body = key + VALUE
-                records.append(HEADER.pack(zlib.crc32(body), len(key), len(VALUE)) + body)
-                places[key] = len(records[-1]), at
-                at += len(records[-1])
-            file.write(b"".join(records))
+                record = HEADER.pack(zlib.crc32(body := key + VALUE), len(key), len(VALUE)) + body
+                records.append(record)
+                places[key] = len(record), at
+                at += len(record)
+            os.write(descriptor, b"".join(records))
 
         def get(key: bytes) -> bytes:
-            record = os.pread(file.fileno(), *places[key])
+            record = os.pread(descriptor, *places[key])
             checksum, key_bytes, _ = HEADER.unpack_from(record)
             assert zlib.crc32(record[HEADER.size :]) == checksum
             return record[HEADER.size + key_bytes :]
 
+        measure(each(put) if calls == "single" else put_many, each(get))
+
+
+def test_lmdb(measure: Measure, tmp_path: Path, calls: str) -> None:
+    lmdb = pytest.importorskip("lmdb")
+    with lmdb.open(str(tmp_path), map_size=1 << 30, sync=False, metasync=False, writemap=True) as store:
+
+        def put_many(keys: Keys) -> None:
+            with store.begin(write=True) as transaction:
+                for key in keys:
+                    transaction.put(key, VALUE)
+
+        def get_many(keys: Keys) -> list[bytes]:
+            with store.begin() as transaction:
+                return [*map(transaction.get, keys)]
+
+        def get(key: bytes) -> bytes:
+            with store.begin() as transaction:
+                return transaction.get(key)
+
         if calls == "single":
-            measure_single(benchmark, lambda key: write([key]), get)
+            measure(each(lambda key: put_many([key])), each(get))
         else:
-            measure(benchmark, write, lambda keys: [get(key) for key in keys])
+            measure(put_many, get_many)
 
 
-def test_rocksdb(benchmark: Any, tmp_path: Path, calls: str) -> None:
+def test_floor(measure: Measure, tmp_path: Path, calls: str) -> None:
+    values: dict[bytes, bytes] = {}
+    # As long as a record of Sadik.
+    record = bytes(164)
+    with (tmp_path / "log").open("ab", buffering=0) as file:
+
+        def write(keys: Keys) -> None:
+            if len(values) < 100 * COUNT:
+                values.update(dict.fromkeys(keys, VALUE))
+            for data in [record] * COUNT if calls == "single" else [record * COUNT]:
+                file.write(data)
+
+        measure(write, each(values.get))
+
+
+def test_rocksdb(measure: Measure, tmp_path: Path, calls: str) -> None:
     rocksdict = pytest.importorskip("rocksdict")
     with closing(rocksdict.Rdict(str(tmp_path / "rocks"), rocksdict.Options(raw_mode=True))) as store:
 
@@ -100,6 +143,6 @@ def test_rocksdb(benchmark: Any, tmp_path: Path, calls: str) -> None:
             store.write(batch)
 
         if calls == "single":
-            measure_single(benchmark, lambda key: store.put(key, VALUE), store.get)
+            measure(each(lambda key: store.put(key, VALUE)), each(store.get))
         else:
-            measure(benchmark, write, store.get)
+            measure(write, store.get)

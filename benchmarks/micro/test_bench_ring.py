@@ -2,7 +2,7 @@
 
 Measured: batches of 1000 keys on 100 nodes with 256 vnodes each (25600 tokens, 0.3 MB, and 0.8 MB of lists
 once all are known), with and without zones; keys that come again (in cache) and keys always new.
-Against the plain twin; ``benchmarks/hot_paths`` has uhashring. A batch's time divided by 1000 is the time
+Against the plain twin; ``benchmarks/hot_paths`` has others. A batch's time divided by 1000 is the time
 of a key.
 Not measured: making the packed keys (the protocol parsers do), sending anything anywhere.
 """

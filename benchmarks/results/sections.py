@@ -42,12 +42,8 @@ VARIANTS = {
     WINDOW_SCRIPT: "a script of a sliding window",
 }
 """Titles of the requests that share their command with another one, by a part of the request."""
-HOT_PATHS = {
-    "ring": ("ring lookup of 1,000 keys", "uhashring"),
-    "clocks": ("comparison and merge of 1,000 pairs of vector clocks", "vectorclock"),
-    "merkle": ("a Merkle tree of 16,384 keys", "pymerkle"),
-    "log": ("1,000 writes and 1,000 reads of the log", "RocksDB"),
-}
+LIBRARIES = {name.lower(): name for name in ("xxhash", "vectorclock", "pymerkle", "RocksDB", "LMDB")}
+"""The libraries in ``benchmarks/hot_paths``, by the names of their tests."""
 
 
 @dataclass(frozen=True)
@@ -271,23 +267,22 @@ def hot_paths(effort: Effort) -> Section:
         command += [f"--benchmark-max-time={effort.seconds}", f"--benchmark-min-rounds={effort.rounds}"]
         subprocess.run(command, cwd=machine.ROOT, check=True)
         tests = json.loads(report.read_text())["benchmarks"]
-    times = {
-        Path(test["fullname"]).name.removesuffix(
-            "[single]"
-        ): f"{rounded(test['stats']['median'] * 1e3):,g} ms"
-        for test in tests
-    }
+    races: dict[tuple[str, str], dict[str, float]] = {}
+    for test in sorted(tests, key=lambda test: test["group"]):
+        calls = "batch" if (test["params"] or {}).get("calls") == "batch" else "one by one"
+        contender = test["name"].removeprefix("test_").partition("[")[0]
+        races.setdefault((test["group"], calls), {})[contender] = test["stats"]["median"]
     rows = []
-    for path, (work, library) in HOT_PATHS.items():
-        names = [f"test_{path}.py::test_{name}" for name in ("sadik", "plain_python", library.lower())]
-        for calls, suffix in ("one by one", ""), ("batch", "[batch]"):
-            if names[0] + suffix in times:
-                cells = [
-                    times.get(name + suffix, "no batch call") if name in times else "not installed"
-                    for name in names
-                ]
-                rows.append([work, calls, *cells, library])
-    return Section(table(["work", "calls", "Sadik", "plain Python", "library", "its name"], rows))
+    for (work, calls), measured in races.items():
+        # A contender without a batch call competes with its loop.
+        times = races[work, "one by one"] | measured
+        cells = {name: f"{rounded(seconds * 1e3):,g} ms" for name, seconds in times.items()}
+        fastest = min(times.keys() & LIBRARIES, key=times.__getitem__, default="")
+        library = f"{cells[fastest]}, {LIBRARIES[fastest]}" if fastest else "not installed"
+        rows.append(
+            [work.partition(" ")[2], calls, cells["sadik"], cells["plain_python"], library, cells["floor"]]
+        )
+    return Section(table(["work", "calls", "Sadik", "plain Python", "fastest library", "floor"], rows))
 
 
 def overloads(effort: Effort) -> Section:
