@@ -236,6 +236,7 @@ def digest_each(items, str what not None, bytes prefixes=None):
     for i in range(count):
         acquire_text(inputs[i], &view, what)
         length = prefix_length + view.len
+        # An oversized item also flushes the group, which keeps `out` in order. A group's slices are valid.
         if waiting == GROUP_ITEMS or used + length > GROUP_BYTES:
             digest_slices(waiting, group, GROUP_BYTES, <const char*>starts, <const char*>lengths, out)
             out += B3_DIGEST * waiting
@@ -246,7 +247,7 @@ def digest_each(items, str what not None, bytes prefixes=None):
             out += B3_DIGEST
         else:
             if prefix_length:
-                memcpy(group + used, prefix, 16)
+                memcpy(group + used, prefix, B3_DIGEST)
             memcpy(group + used + prefix_length, view.buf, view.len)
             PyBuffer_Release(&view)
             starts[waiting], lengths[waiting] = used, length

@@ -399,15 +399,16 @@ cdef class Ring:
         return listed
 
     cdef tuple names_up(self, uint64_t token, Py_ssize_t n, tuple names, up):
-        # A test of `up` may run Python code that uses this ring, so no scratch space is read after one.
+        # `name in up` may run Python code that re-enters this ring, so `picked` and `walked` are not used.
         cdef const uint32_t* row = self.row_of(self.find(token))
         cdef list listed = []
-        cdef tuple everyone = None
+        cdef tuple full_list = None
         cdef Py_ssize_t i
         for i in range(self.present_count):
             if i == self.row:
-                everyone = self.preference(token, min(self.present_count, LIST_MAX))
-            name = names[row[i] - 1 if everyone is None else <Py_ssize_t>everyone[i]]
+                # The cached row is used up, so compute the whole list.
+                full_list = self.preference(token, min(self.present_count, LIST_MAX))
+            name = names[row[i] - 1 if full_list is None else <Py_ssize_t>full_list[i]]
             if name in up:
                 listed.append(name)
             if len(listed) == n or i + 1 == LIST_MAX:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import array
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from numbers import Real
-from typing import Any, cast
+from typing import Any, Final, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -47,8 +47,8 @@ class Ring:
 
     __slots__ = (
         "_indexes",
-        "_is_blake3",
         "_names",
+        "_native_function",
         "function",
         "kernel",
         "nodes",
@@ -80,8 +80,8 @@ class Ring:
         self._indexes = {node.name: index for index, node in enumerate(self.nodes)}
         self.strategy = strategy
         self.function = function
-        # The kernel then computes the tokens itself. A subclass may define them differently.
-        self._is_blake3 = type(function) is Blake3 and type(self).token is Ring.token
+        # The kernel computes BLAKE3 tokens itself, unless ``token`` is overridden. Otherwise it calls that.
+        self._native_function = function if type(function) is Blake3 and type(self).token is _TOKEN else None
         try:
             self.tokens = np.array(_integers("Q", tokens), dtype=np.uint64)
             self.owners = np.array(_integers("I", owners), dtype=np.uint32)
@@ -221,7 +221,8 @@ class Ring:
 
     def owner(self, key: bytes | str) -> str:
         """The node that owns a key: the first of its preference list."""
-        return self.kernel.names_for(key, 1, self._names, None, None if self._is_blake3 else self.token)[0]
+        token = None if self.function is self._native_function else self.token
+        return self.kernel.names_for(key, 1, self._names, None, token)[0]
 
     def preference_list(
         self, key: bytes | str, n: int, *, up: Container[str] | None = None
@@ -233,6 +234,7 @@ class Ring:
         Args:
             n: 1 to 2**20.
             up: Names of the nodes that are reachable; the others are left out. None: all are.
+                Only the nodes along the key's preference list are tested.
         Raises:
             InvalidRequest: ``n`` out of range.
         Source: Dynamo 4.3; with ``up`` the first N healthy nodes of 4.6.
@@ -242,7 +244,8 @@ class Ring:
         if up is not None and type(up) is not set and isinstance(several(up, "nodes that are up"), Iterator):
             # Each test for a name would consume a part of it.
             up = set(cast("Iterator[str]", up))
-        return self.kernel.names_for(key, n, self._names, up, None if self._is_blake3 else self.token)
+        token = None if self.function is self._native_function else self.token
+        return self.kernel.names_for(key, n, self._names, up, token)
 
     def preference_lists(self, keys: Sequence[bytes | str], n: int) -> npt.NDArray[np.uint32]:
         """The preference lists of many keys: uint32 indexes, shape (len(keys), n), padded with ``NO_NODE``.
@@ -256,7 +259,7 @@ class Ring:
         if type(self.function) is Blake3:
             digests = digest_kernel.digest_each(keys, "a key")
         else:
-            digests = b"".join([self.function.digest(_encoded(key, "a key")) for key in keys])
+            digests = _digests_by(self.function, keys)
         tokens = bytearray(8 * count)
         digest_kernel.tokens(count, digests, tokens)
         lists = np.empty((count, n), dtype=np.uint32)
@@ -278,6 +281,17 @@ class Ring:
         sizes = (ends - np.roll(ends, 1)).astype(np.float64) if len(ends) > 1 else np.array([2.0**64])
         totals = np.bincount(owners, weights=sizes, minlength=len(self.nodes)) / 2.0**64
         return {node.name: float(total) for node, total in zip(self.nodes, totals, strict=True)}
+
+
+_TOKEN: Final = Ring.token
+
+
+def _digests_by(function: HashFunction, keys: Sequence[bytes | str]) -> bytes:
+    encoded = [_encoded(key, "a key") for key in keys]
+    lengths = np.fromiter(map(len, encoded), dtype=np.int64, count=len(encoded))
+    starts, digests = np.cumsum(lengths) - lengths, bytearray(16 * len(encoded))
+    function.hash_many(len(encoded), b"".join(encoded), starts.data, lengths.data, digests)
+    return bytes(digests)
 
 
 def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.hashing import EqualPartitions, Node, RandomTokens, Ring
+from sadik.hashing import EqualPartitions, Node, RandomTokens, Ring, hash_function
 from tests.hashing.rings import NAMES, STRATEGIES, moved, owner_names
 
 
@@ -164,6 +164,23 @@ def test_a_subclass_may_define_the_tokens_of_keys() -> None:
     for number in range(20):
         assert ring.preference_list(f"cart:{number}", 3) == plain.preference_list("cart", 3)
         assert ring.owner(f"cart:{number}") == plain.owner("cart")
+
+
+def test_a_batch_goes_through_the_batch_call_of_a_custom_hash() -> None:
+    md5, counts = hash_function("md5"), []
+
+    class Counting:
+        name, digest = "counting", staticmethod(md5.digest)
+
+        def hash_many(self, count: int, *buffers: bytes) -> None:
+            counts.append(count)
+            md5.hash_many(count, *buffers)
+
+    ring, keys = Ring.from_nodes(NAMES, 8, function=Counting()), ["a", b"key", "größe"]
+    counts.clear()
+    assert [ring.nodes[node].name for (node,) in ring.preference_lists(keys, 1)] == [*map(ring.owner, keys)]
+    assert counts == [3]
+    assert ring.preference_lists([], 1).shape == (0, 1)
 
 
 def test_a_rebuilt_partitioned_ring_moves_ten_times_as_many_keys_as_a_join() -> None:

@@ -129,6 +129,7 @@ def digest_each(items: Iterable[Buffer | str], what: str, prefixes: bytes | None
     """The concatenated digests of Python objects, hashed as by ``digest_many``. Text stands for its UTF-8.
 
     Args:
+        items: Buffers must be contiguous.
         what: Names an item in error messages, such as "a key".
         prefixes: 16 bytes for each item, which are hashed before it.
     Raises:

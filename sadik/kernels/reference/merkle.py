@@ -133,6 +133,7 @@ class Tree:
         """Insert a key that the tree does not have yet. Text stands for its UTF-8.
 
         The key's digest is its BLAKE3 hash. Its fingerprint hashes that digest followed by the value.
+        A key that is added twice counts twice, so change its value with ``update``.
 
         Raises:
             InvalidRequest: A text has a lone surrogate.

@@ -269,7 +269,7 @@ class Routes:
         |---|---|
         | ``w=local`` | its quorum is sloppy, and a primary of its group is indirect |
         | another W, R >= majority | a primary is indirect, and no majority is linked (``_lacks_majority``) |
-        | another W, another R | never for its quorum: it accepts sloppy quorums |
+        | another W, a lower R or a site quorum | never for its quorum: it accepts sloppy quorums |
         | any with a serving site | also if no primary of that site is linked |
         """
         targets = rule.targets
