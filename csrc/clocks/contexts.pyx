@@ -10,8 +10,8 @@ from version_set cimport LIMIT_ENTRIES, load32, load64, store64
 from sadik.errors import InvalidRequest
 
 cdef extern from "blake3.h" nogil:
-    int b3_path
-    int b3_path_best()
+    int b3_width
+    int b3_width_max()
     void b3_keyed(const uint8_t* key, const uint8_t* data, size_t length, uint32_t* out)
 
 cdef enum:
@@ -29,7 +29,7 @@ cdef int code
 memset(sextets, 255, 256)
 for code in range(64):
     sextets[<uint8_t>ALPHABET[code]] = code
-b3_path = b3_path_best()
+b3_width = b3_width_max()
 
 
 @cython.overflowcheck(False)

@@ -45,8 +45,8 @@ from sadik.kernels.native.batch cimport Batch
 from sadik.errors import CorruptRecord, LimitReached, Misrouted
 
 cdef extern from "blake3.h" nogil:
-    int b3_path
-    int b3_path_best()
+    int b3_width
+    int b3_width_max()
 
 cdef extern from *:
     """
@@ -72,7 +72,7 @@ cdef enum:
     PREFETCHED_MAX = 16     # the elements of a larger collection are not prefetched
     PASSES_MAX = 8          # passes of `clearance` to find a timestamp that splits no element
 
-b3_path = b3_path_best()
+b3_width = b3_width_max()
 SET, HASH, SORTED, LIST, STREAM = 1, 2, 3, 4, 5
 NAMES, VALUES, BOTH = 1, 2, 3
 POSITION_BITS = POSITION

@@ -20,8 +20,8 @@ from keys cimport digest_text
 
 
 cdef extern from "blake3.h":
-    int b3_path
-    int b3_path_best() noexcept nogil
+    int b3_width
+    int b3_width_max() noexcept nogil
     void b3_digest(const uint8_t* data, size_t length, uint8_t* out) noexcept nogil
 
 
@@ -44,7 +44,7 @@ HASH_BYTES = NODE
 LEAF_BYTES = LEAF
 LEAF_BITS_MAX = BITS_MAX
 
-b3_path = b3_path_best()
+b3_width = b3_width_max()
 
 
 cdef extern from *:

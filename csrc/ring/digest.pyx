@@ -4,7 +4,7 @@
 # This file is over 600 lines, because hashing names and placing them share the code that parses names.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy
 
@@ -15,14 +15,16 @@ from keys cimport acquire_text, digest_text
 from sadik.errors import InvalidRequest
 
 cdef extern from "blake3.h" nogil:
-    int B3_PORTABLE, B3_SSE41, B3_AVX2, B3_CHUNK, B3_DIGEST, B3_WAYS
-    int b3_path
-    int b3_path_best()
+    int B3_DIGEST
+    const char* B3_NAME_OF_4_LANES
+    int b3_width
+    int b3_width_max()
     void b3_digest(const uint8_t* data, size_t length, uint8_t* out)
-    uint32_t b3_blocks(size_t length)
-    void b3_lanes8(
-        const uint8_t** inputs, const uint32_t* lengths, uint32_t blocks, const uint8_t* stop, uint8_t** outs
-    )
+    ctypedef struct b3_batch:
+        pass
+    void b3_batch_start(b3_batch* batch, const uint8_t* stop)
+    void b3_batch_add(b3_batch* batch, const uint8_t* data, size_t length, uint8_t* out)
+    void b3_batch_finish(b3_batch* batch)
 
 cdef extern from "placement.h" nogil:
     void fill_crc_table()
@@ -40,15 +42,11 @@ cdef enum:
     KEY_MAX = 65535
     # Names up to this length are put together on the stack.
     STACK_NAME = 1024
-    # A chunk has 16 blocks. Inputs with the same number of blocks are hashed together.
-    BLOCKS_MAX = 16
     # The leading bytes of a digest that contain the partition.
     TAG_BYTES = 2
     GENERATION_BYTES = 2
     # Redis Cluster has 2**14 slots.
     SLOT_BITS = 14
-    # Fewer inputs than this are faster one at a time than in eight lanes, most of them idle.
-    LANES_MIN = 3
     # `digest_each` copies its inputs to the stack in groups of at most this many items and bytes.
     GROUP_ITEMS = 256
     GROUP_BYTES = 32768
@@ -67,18 +65,16 @@ cdef Py_ssize_t NONE_BAD = -1
 
 DIGEST_BYTES = 16
 SLOTS = 1 << SLOT_BITS
-cdef dict path_names = {B3_AVX2: "avx2", B3_SSE41: "sse4.1", B3_PORTABLE: "portable"}
-b3_path = b3_path_best()
-PATHS = tuple(name for number, name in path_names.items() if number <= b3_path)
+cdef dict path_widths = {"avx512": 16, "avx2": 8, B3_NAME_OF_4_LANES.decode("ascii"): 4, "portable": 1}
+b3_width = b3_width_max()
+PATHS = tuple(name for name, width in path_widths.items() if width <= b3_width)
 
 
 def use_path(str name not None):
-    global b3_path
+    global b3_width
     if name not in PATHS:
         raise ValueError(f"unsupported BLAKE3 implementation {name!r}; available: {', '.join(PATHS)}")
-    for number, known in path_names.items():
-        if known == name:
-            b3_path = number
+    b3_width = path_widths[name]
 
 
 cdef inline bytes digest_by(hasher, const uint8_t* data, Py_ssize_t length):
@@ -106,58 +102,22 @@ cdef inline int64_t item(const char* array, Py_ssize_t index) noexcept nogil:
     return value
 
 
-cdef struct Lanes:
-    int waiting
-    uint32_t lengths[8]
-    const uint8_t* inputs[8]
-    uint8_t* outs[8]
-
-
-cdef void finish(Lanes* lanes, uint32_t blocks, const uint8_t* stop) noexcept nogil:
-    cdef uint8_t spare[16]
-    cdef int lane
-    if lanes.waiting < LANES_MIN:
-        for lane in range(lanes.waiting):
-            b3_digest(lanes.inputs[lane], lanes.lengths[lane], lanes.outs[lane])
-        return
-    for lane in range(lanes.waiting, B3_WAYS):
-        lanes.inputs[lane] = lanes.inputs[0]
-        lanes.lengths[lane] = lanes.lengths[0]
-        lanes.outs[lane] = spare
-    b3_lanes8(lanes.inputs, lanes.lengths, blocks, stop, lanes.outs)
-
-
 cdef Py_ssize_t digest_slices(
     Py_ssize_t count, const uint8_t* data, int64_t size, const char* starts, const char* lengths, uint8_t* out
 ) noexcept nogil:
     # Each start and length is read only once, because `out` may overlap `starts`: a second read could see a
     # value that was never checked.
-    cdef Lanes groups[BLOCKS_MAX + 1]
-    cdef Lanes* lanes
-    cdef int64_t start, length, lane_length_max = B3_CHUNK if b3_path == B3_AVX2 else -1
-    cdef uint32_t blocks
+    cdef b3_batch batch
+    cdef int64_t start, length
     cdef Py_ssize_t i
-    for blocks in range(1, BLOCKS_MAX + 1):
-        groups[blocks].waiting = 0
+    b3_batch_start(&batch, data + size)
     for i in range(count):
         start = item(starts, i)
         length = item(lengths, i)
         if start < 0 or length < 0 or length > size or start > size - length:
             return i
-        if length > lane_length_max:
-            b3_digest(data + start, <size_t>length, out + B3_DIGEST * i)
-            continue
-        blocks = b3_blocks(<size_t>length)
-        lanes = &groups[blocks]
-        lanes.inputs[lanes.waiting] = data + start
-        lanes.lengths[lanes.waiting] = <uint32_t>length
-        lanes.outs[lanes.waiting] = out + B3_DIGEST * i
-        lanes.waiting += 1
-        if lanes.waiting == B3_WAYS:
-            b3_lanes8(lanes.inputs, lanes.lengths, blocks, data + size, lanes.outs)
-            lanes.waiting = 0
-    for blocks in range(1, BLOCKS_MAX + 1):
-        finish(&groups[blocks], blocks, data + size)
+        b3_batch_add(&batch, data + start, <size_t>length, out + B3_DIGEST * i)
+    b3_batch_finish(&batch)
     return NONE_BAD
 
 

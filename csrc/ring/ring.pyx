@@ -14,11 +14,11 @@ from keys cimport digest_text
 
 
 cdef extern from "blake3.h" nogil:
-    int b3_path
-    int b3_path_best()
+    int b3_width
+    int b3_width_max()
     uint64_t swap_bytes64 "__builtin_bswap64"(uint64_t word)
 
-b3_path = b3_path_best()
+b3_width = b3_width_max()
 NO_NODE = 0xFFFFFFFF
 
 cdef enum:

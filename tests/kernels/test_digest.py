@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import array
+import ctypes
 import hashlib
+import mmap
+import platform
 from collections.abc import Iterator
 from functools import partial
 from itertools import product
+from random import Random
 from types import ModuleType
 
 import pytest
@@ -72,7 +76,7 @@ def test_digest_of_the_published_input(twin: ModuleType, length: int) -> None:
     assert twin.digest(pattern(length)[:length]).hex() == PUBLISHED[length]
 
 
-# Around a block, a chunk, eight chunks side by side, and wherever the tree gains a level.
+# Around a block, a chunk, 4, 8 and 16 chunks side by side, and wherever the tree gains a level.
 BORDERS = sorted(
     {
         max(0, edge + step)
@@ -117,7 +121,7 @@ def test_every_path_agrees_with_the_package_on_any_input(path: str, data: bytes,
 )
 @settings(max_examples=60)
 def test_batch_hashing_equals_hashing_each_slice(path: str, data: bytes, cuts: list[tuple[int, int]]) -> None:
-    """Short slices are hashed eight at a time and long ones singly. The last must not overrun the buffer."""
+    """Short slices are hashed side by side and long ones singly. The last must not overrun the buffer."""
     starts = array.array("q", [min(start, len(data)) for start, _ in cuts])
     lengths = array.array(
         "q", [min(length, len(data) - start) for start, (_, length) in zip(starts, cuts, strict=True)]
@@ -132,6 +136,35 @@ def test_batch_hashing_equals_hashing_each_slice(path: str, data: bytes, cuts: l
         reference.digest(data[start : start + length]) for start, length in zip(starts, lengths, strict=True)
     ]
     assert bytes(out) == b"".join(expected)
+
+
+@pytest.mark.parametrize("path", native.PATHS)
+@pytest.mark.parametrize("blocks", [1, 2, 3, 16])
+def test_every_lane_agrees_with_the_package_in_full_and_partial_vectors(path: str, blocks: int) -> None:
+    """Each lane has other bytes and another length. The last input ends at an unreadable page."""
+    random, size = Random(blocks), 16 * mmap.PAGESIZE
+    with mmap.mmap(-1, size + mmap.PAGESIZE) as memory, memoryview(memory)[:size] as data:
+        data[:] = random.randbytes(size)
+        guard_page = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory, size)))
+        assert ctypes.CDLL(None).mprotect(guard_page, ctypes.c_size_t(mmap.PAGESIZE), 0) == 0
+        native.use_path(path)
+        try:
+            for count in range(1, 65):
+                lengths = random.sample(range(64 * blocks - 63, 64 * blocks + 1), count)
+                starts = [size - sum(lengths[i:]) for i in range(count)]
+                out = bytearray(16 * count)
+                native.digest_many(count, data, integers(*starts), integers(*lengths), out)
+                assert out == b"".join(
+                    reference.digest(bytes(data[start : start + length]))
+                    for start, length in zip(starts, lengths, strict=True)
+                )
+        finally:
+            native.use_path(native.PATHS[0])
+
+
+@pytest.mark.skipif(platform.machine() not in ("x86_64", "aarch64"), reason="the CPU has no vector path")
+def test_vector_lanes_are_in_use() -> None:
+    assert native.PATHS[-2] == {"x86_64": "sse4.1", "aarch64": "neon"}[platform.machine()]
 
 
 @given(address=strategies.addresses)

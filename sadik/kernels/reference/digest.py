@@ -10,8 +10,9 @@ the ring token, so digests in byte order are in ring order.
 A ``hasher`` replaces BLAKE3 unless it is None. It is called with each input as bytes, and the first 16 bytes
 of its result are used. A result that is shorter, or not bytes, raises ``ValueError``.
 
-Cost with AVX2: a name of up to 64 bytes takes 25 ns in a batch and 130 ns in a call of its own. In a batch,
-an input of 100 bytes takes 45 ns, and one of 1000 bytes 0.3 us. Long input is hashed at 2.4 GB/s.
+Cost on an AMD Zen 5 with AVX-512: a name of up to 64 bytes takes 13 ns in a batch and 100 ns in a call of its
+own. In a batch, an input of 100 bytes takes 20 ns, and one of 1000 bytes 120 ns. Long input is hashed at
+5 GB/s. With AVX2, batches and long input take about twice as long.
 
 The reference hashes with the ``blake3`` package, an independent implementation.
 """
@@ -101,8 +102,8 @@ def digest_many(
 ) -> None:
     """Digests of ``count`` slices of one buffer, written to ``out`` one after another.
 
-    Slices may overlap and come in any order. If the CPU allows, inputs of at most 1024 bytes are hashed eight
-    at a time, grouped by their number of 64-byte blocks.
+    Slices may overlap and come in any order. If the CPU allows, inputs of at most 1024 bytes are hashed 4 to
+    16 at a time, grouped by their number of 64-byte blocks.
 
     Args:
         data: Bytes that hold every slice.
