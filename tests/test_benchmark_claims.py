@@ -1,4 +1,4 @@
-"""The README agrees with the benchmark pages, and a benchmark whose baseline drifts publishes nothing."""
+"""The README agrees with RESULTS.md, which `make results` writes only from steady measurements."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ import pytest
 from benchmarks.compare import overload
 from benchmarks.results import machine, plot
 from benchmarks.results.__main__ import main
+from benchmarks.results.sections import SECTIONS
 
 ROOT = Path(__file__).resolve().parent.parent
-README, RESULTS, LONGER = (
-    (ROOT / name).read_text() for name in ("README.md", "benchmarks/RESULTS.md", "benchmarks/LONGER.md")
-)
+README, RESULTS = ((ROOT / name).read_text() for name in ("README.md", "benchmarks/RESULTS.md"))
 
 
 def row_numbers(page: str, table: str, row: str) -> list[float]:
@@ -26,6 +25,21 @@ def row_numbers(page: str, table: str, row: str) -> list[float]:
     lines = page[page.index(f"\n| {table}") :].partition("\n\n")[0].splitlines()
     cells = next(line for line in lines if line.startswith(f"| {row}")).split("|", 2)[2]
     return [float(text) for text in re.findall(r"\d[\d.]*", cells.replace(",", ""))]
+
+
+def test_each_section_of_the_only_page_of_figures_has_its_measurement():
+    assert [page.name for page in (ROOT / "benchmarks").glob("*.md")] == ["RESULTS.md"]
+    assert re.findall(r"<!-- ([\w-]+): Sadik ", RESULTS) == ["machine", *SECTIONS]
+    headings = re.findall(r"^## (.+)", RESULTS, re.MULTILINE)
+    assert [heading.lower().replace(" ", "-") for heading in headings[1:-1]] == list(SECTIONS)
+
+
+def test_a_missing_program_stops_the_results_before_they_start(monkeypatch, capsys):
+    monkeypatch.setattr(shutil, "which", lambda program: program != "etcd")
+    monkeypatch.setattr("sys.argv", ["results"])
+    with pytest.raises(SystemExit):
+        main()
+    assert "must be on the PATH: etcd" in capsys.readouterr().err
 
 
 def test_the_readme_has_the_measured_throughput_of_a_lone_client():
@@ -48,9 +62,7 @@ def test_the_readme_has_the_measured_throughput_of_many_clients(row, columns):
 
 
 def test_the_readme_has_the_measured_effect_of_a_paused_node():
-    late, failed, their_late, their_failed = map(
-        int, row_numbers(LONGER, "fault | Sadik", "the node is paused")
-    )
+    late, failed, their_late, their_failed = map(int, row_numbers(RESULTS, "fault", "the node is paused"))
     text = " ".join(README.split())
     assert re.search(rf" {late} of 6,000 requests [^;]*; {failed} of them failed", text)
     assert f" {their_late} took over 50 ms and {their_failed or 'none'} failed" in text

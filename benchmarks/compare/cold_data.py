@@ -1,21 +1,18 @@
 """Question: how long do requests for hot keys wait while other clients read keys that are only on disk?
 
-The nodes hold values of 4 kB, of which the page cache has none but the hot ones. Each cold key is read only
-once, as if the data were many times larger than the page cache. The directory must not be on a tmpfs. For a
+A node holds values of 4 kB, of which the page cache has none but the hot ones. Each cold key is read only
+once, as if the data were many times larger than the page cache. ``$TMPDIR`` must not be on a tmpfs. For a
 slow disk, run this in a control group that limits reads.
-
-    python -m benchmarks.compare.cold_data [--mebibytes 1024] [--nodes 1] [--directory DIRECTORY]
 """
 
 from __future__ import annotations
 
-import argparse
 import ctypes
 import os
 import random
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -66,37 +63,24 @@ def read(port: int, keys: Sequence[int], count: int, pause_s: float = 0) -> list
                 break
             client.mget(keys[first : first + count])
             latencies.append(1000 * (time.monotonic() - begun_s))
-            time.sleep(pause_s)
+            if pause_s:
+                time.sleep(pause_s)
     return latencies
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--mebibytes", type=int, default=1024)
-    parser.add_argument("--nodes", type=int, default=1)
-    parser.add_argument("--directory")
-    options = parser.parse_args()
-    keys = list(range((options.mebibytes << 20) // len(VALUE)))
-    with (
-        TemporaryDirectory(dir=options.directory) as directory,
-        sadik(directory, options.nodes) as ((port, *_), _),
-    ):
+def measure(key_count: int) -> Iterator[tuple[int, int, float, float, float]]:
+    """Each load, its cold keys per second, and the hot key's median and p99 latency in milliseconds."""
+    keys = list(range(key_count))
+    with TemporaryDirectory() as directory, sadik(directory, 1) as ((port,), _):
         with redis.Redis(port=port) as client:
             for first in range(0, len(keys), 256):
                 client.mset(dict.fromkeys(keys[first : first + 256], VALUE))
         random.shuffle(keys)
-        print("| cold clients | keys per request | cold keys per second | hot key: median | p99 |")
         for number, (clients, count) in enumerate(LOADS):
             drop_from_page_cache(directory)
             own = keys[number :: len(LOADS)]
             with ProcessPoolExecutor(max(1, clients)) as pool:
                 cold = [pool.submit(read, port, own[number::clients], count) for number in range(clients)]
                 cuts = statistics.quantiles(read(port, [0] * 5000, 1, 0.002), n=100)
-                rate = sum(len(one.result()) for one in cold) * count / SECONDS
-            print(
-                f"| {clients} | {count} | {rate:,.0f} | {cuts[49]:.1f} ms | {cuts[98]:.1f} ms |", flush=True
-            )
-
-
-if __name__ == "__main__":
-    main()
+                rate = sum(1000 * count / statistics.mean(one.result()) for one in cold)
+            yield clients, count, rate, cuts[49], cuts[98]

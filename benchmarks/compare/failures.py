@@ -1,11 +1,11 @@
 """What do the clients of two healthy nodes notice while the third one fails?
 
-    python -m benchmarks.compare.failures [FAULT...] [--valkey PROGRAM] [--plot FILE] [--seconds 5]
+    python -m benchmarks.compare.failures [FAULT...] [--valkey PROGRAM] [--seconds 5]
 
 Clients send 600 requests per second on schedule: GET, SET, INCR, HSET, LPUSH, and locks in an exact bucket.
 A request is late if it fails, or ends more than 50 ms after it was due. With ``--valkey`` a Valkey Cluster of
 three masters and three replicas gets the same load, and the faults that it shares. Its node timeout is 2 s.
-``--plot`` draws the latency through the fault ``freeze``. A broken link needs network namespaces.
+A broken link needs network namespaces.
 ``peak-load`` is no fault of a node, so no request may fail. It needs redis-benchmark.
 """
 
@@ -33,7 +33,6 @@ import uvloop
 from redis.crc import key_slot
 
 from benchmarks.compare.servers import HERE, wait_for
-from benchmarks.results.plot import draw_latencies
 from sadik.client.replies import ErrorReply, Parser, encode
 from tests.system.cluster_harness import Cluster, free_ports
 from tests.system.torture.network import ISOLATED, Network, isolation
@@ -266,6 +265,12 @@ def valkey(directory: Path, program: str) -> Iterator[Store]:
         yield Store([("127.0.0.1", ports[0])], pauses_of(lambda: processes[2]), settle)
 
 
+def count(outcomes: list[Outcome]) -> tuple[int, int]:
+    """The late requests, and those of them that have failed."""
+    late = [outcome for outcome in outcomes if outcome.has_failed or outcome.took_s > LATE_S]
+    return len(late), sum(outcome.has_failed for outcome in late)
+
+
 def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[str, list[Outcome]]:
     """Print a row for each fault."""
     found = {}
@@ -273,8 +278,7 @@ def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[
         store.settle()
         per_s = PEAK_PER_S if fault == "peak-load" else PER_S
         found[fault] = observe(store.servers, name != "Sadik", store.faults[fault], seconds, per_s)
-        late = sum(one.has_failed or one.took_s > LATE_S for one in found[fault])
-        failed = sum(one.has_failed for one in found[fault])
+        late, failed = count(found[fault])
         longest_s = max(one.took_s for one in found[fault] if not one.has_failed)
         print(f"| {fault} | {name} | {late} | {failed} | {1000 * longest_s:.0f} ms |", flush=True)
     return found
@@ -285,13 +289,10 @@ def main() -> None:
     known = ("restart", "kill", "slow-disk", "broken-link", "peak-load", "quota", "stutter", "freeze")
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: {' '.join(known)}")
     parser.add_argument("--valkey", metavar="PROGRAM", help="the path of valkey-server")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="write an SVG")
     parser.add_argument("--seconds", type=float, default=5.0, help="the length of a fault")
     options = parser.parse_args()
     if unknown := [fault for fault in options.faults if fault not in known]:
         parser.error(f"there is no fault {unknown[0]}; choose from {', '.join(known)}")
-    if options.plot and options.faults and "freeze" not in options.faults:
-        parser.error("--plot needs the fault freeze")
     if ISOLATED not in os.environ:
         if apart := isolation():
             command = [*apart, sys.executable, "-m", "benchmarks.compare.failures", *sys.argv[1:]]
@@ -300,13 +301,10 @@ def main() -> None:
     print("| fault | store | late | failed | longest that succeeded |\n|---|---|---|---|---|")
     with tempfile.TemporaryDirectory() as directory:
         with sadik(Path(directory)) as store:
-            found = {"Sadik": measure("Sadik", store, options.faults, options.seconds)}
+            measure("Sadik", store, options.faults, options.seconds)
         if options.valkey:
             with valkey(Path(directory), options.valkey) as store:
-                found["Valkey Cluster"] = measure("Valkey Cluster", store, options.faults, options.seconds)
-    if options.plot:
-        frozen = {name: outcomes["freeze"] for name, outcomes in found.items()}
-        options.plot.write_text(draw_latencies(frozen, (BEFORE_S, BEFORE_S + options.seconds), LATE_S))
+                measure("Valkey Cluster", store, options.faults, options.seconds)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import random
+import resource
 import subprocess
 import sys
 import tempfile
@@ -22,7 +23,6 @@ import redis
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.compare.backups import children_s
 from benchmarks.compare.servers import SADIK_PORT, processor_s, sadik
 
 
@@ -52,6 +52,12 @@ def fill(client: redis.Redis, kind: str, keys: int) -> None:
         if len(pipeline) == 10_000:
             pipeline.execute()
     pipeline.save().execute()
+
+
+def children_s() -> float:
+    """CPU time of the commands that have ended."""
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return used.ru_utime + used.ru_stime
 
 
 def measure(port: int, processes: list[int], keys: int, *arguments: str) -> list[str]:

@@ -1,7 +1,8 @@
 """Question: how much CPU time does the simulator need for a large cluster?
 
 The cluster forms, restarts, and stores some keys. Then one node is killed, and a spare joins. All keys are
-read after each of these steps.
+read after each of these steps. Forming takes longest, because each node recomputes its view and its takeover
+state for every link that comes up.
 
     python -m benchmarks.compare.large_simulation [NODES...]
 """

@@ -4,13 +4,10 @@ Three nodes with (N, R, W) = (3, 2, 2), ``--sync interval``, hold keys of 16 byt
 fourth one joins: first with nobody else at work, then a second cluster with clients that read and write at
 even intervals, half as often as four nodes can take, which on the same cores is less than three can. Their
 p99 is that of runs of some seconds, before the commit and while data moves; medians count.
-
-    python -m benchmarks.compare.moving_data [--keys 1000000] [--seconds 3]
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import http.client
 import json
@@ -21,10 +18,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from rich.console import Console
-from rich.table import Table
-
-from benchmarks.compare.servers import DEPTHS, SADIK_PORT, VALUE_BYTES, Figures, Loads, sadik, wait_for
+from benchmarks.compare.servers import SADIK_PORT, VALUE_BYTES, Figures, Loads, sadik, wait_for
 from sadik.cli import launcher
 
 NODE = "n4"
@@ -90,77 +84,32 @@ def is_moving() -> bool:
     return bool(ask("GET", "/v1/layout")["step"] != "settled")
 
 
-def keys_of(port: int) -> int:
-    return int(ask("GET", "/v1/status", port=port)["keys"])
-
-
-def measure_alone(keys: int) -> dict[str, float]:
-    """Keys a second that arrive, and the time until the new layout counts and old replicas have gone."""
+def measure_alone(keys: int) -> float:
+    """The seconds until the new layout has settled."""
     with tempfile.TemporaryDirectory() as directory, sadik(directory, 3) as (ports, _):
         fill(ports, keys)
-        with fourth(directory) as port:
+        with fourth(directory):
             began_s = time.monotonic()
             join()
             while is_moving():
                 time.sleep(0.05)
-            settled_s = time.monotonic() - began_s
-            arrived = keys_of(port)
-            while (
-                sum(ask("GET", "/v1/status", port=SADIK_PORT + 10 * i + 1)["keys"] for i in range(4))
-                > 3 * keys
-            ):
-                time.sleep(0.1)
-            clean_s = time.monotonic() - began_s
-    return {"keys/s": arrived / settled_s, "settled, s": settled_s, "space given back, s": clean_s}
+            return time.monotonic() - began_s
 
 
-def measure_loaded(keys: int, seconds: float, depth: int) -> dict[str, float]:
-    """The 99th percentile of clients at half of the peak, before the move and during it."""
+def measure_loaded(keys: int, seconds: float) -> tuple[float, float, float, float]:
+    """The rate of clients at half of the peak, the seconds of the move, and their p99 before and in it."""
     with tempfile.TemporaryDirectory() as directory, sadik(directory, 4) as (ports, _):
-        rate = 0.5 * Loads(directory, seconds).run(ports[:3], "mix", depth)["ops_per_s"]
+        rate = 0.5 * Loads(directory, seconds).run(ports[:3], "mix", 1)["ops_per_s"]
     with tempfile.TemporaryDirectory() as directory, sadik(directory, 3) as (ports, _):
         fill(ports, keys)
         loads = Loads(directory, seconds)
         with fourth(directory):
-            before = [loads.run(ports, "mix", depth, rate=rate) for _ in range(3)]
+            before = [loads.run(ports, "mix", 1, rate=rate) for _ in range(3)]
             began_s = time.monotonic()
             join()
             during: list[Figures] = []
             while is_moving():
-                during.append(loads.run(ports, "mix", depth, rate=rate))
+                during.append(loads.run(ports, "mix", 1, rate=rate))
             took_s = time.monotonic() - began_s
     quiet, moving = (statistics.median(run["p99"] for run in runs) for runs in (before, during))
-    return {
-        "requests/s": rate,
-        "settled, s": took_s,
-        "p99 before, ms": quiet,
-        "p99 while data moves, ms": moving,
-        "ratio": moving / quiet,
-        "failed requests": sum(run["errors"] for run in during),
-    }
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description="A fourth node joins three")
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each run of clients")
-    options = parser.parse_args()
-    for title, figures in (
-        ("nobody else at work", measure_alone(options.keys)),
-        *(
-            (
-                f"clients at half of the peak, depth {depth}",
-                measure_loaded(options.keys, options.seconds, depth),
-            )
-            for depth in DEPTHS
-        ),
-    ):
-        table = Table(title=f"{options.keys:,} keys, {title}")
-        for name in figures:
-            table.add_column(name, justify="right")
-        table.add_row(*[f"{figure:,.2f}" for figure in figures.values()])
-        Console().print(table)
-
-
-if __name__ == "__main__":
-    main()
+    return rate, took_s, quiet, moving

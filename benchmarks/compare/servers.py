@@ -15,7 +15,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -41,21 +40,6 @@ def build_load_generator(directory: str, *, with_tls: bool = False) -> str:
     flags = ["-DWITH_TLS", "-lssl"] if with_tls else []
     subprocess.run(["cc", "-O2", "-o", program, source, *flags], check=True)
     return program
-
-
-@dataclass(frozen=True)
-class Load:
-    """A command as respbench takes it.
-
-    Attributes:
-        theirs: Whether Redis runs it, rather than Sadik.
-        keys: What random numbers in it stay below.
-    """
-
-    command: str
-    depth: int
-    theirs: bool = False
-    keys: int = KEYS
 
 
 class Loads:
@@ -188,10 +172,10 @@ def sadik(
         demo.communicate(timeout=60)
 
 
-def resident_bytes(pid: int) -> int:
-    """Memory of a process (VmRSS)."""
+def resident_bytes(pid: int, field: str = "VmRSS") -> int:
+    """Memory of a process. The field ``RssAnon`` leaves out mapped code and logs."""
     text = Path(f"/proc/{pid}/status").read_text()
-    return next(int(line.split()[1]) for line in text.splitlines() if line.startswith("VmRSS:")) * 1024
+    return next(int(line.split()[1]) for line in text.splitlines() if line.startswith(f"{field}:")) * 1024
 
 
 def processor_s(processes: Iterable[int]) -> float:

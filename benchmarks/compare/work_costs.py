@@ -28,8 +28,7 @@ import numpy as np
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.compare.baseline import without_drift
-from benchmarks.compare.cluster_sizes import processor_seconds
-from benchmarks.compare.servers import build_load_generator, sadik
+from benchmarks.compare.servers import build_load_generator, processor_s, sadik
 from sadik.sim.latency import Constant
 from sadik.sim.load import Client, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
@@ -89,9 +88,9 @@ def fitted(program: str, directory: str, seconds: float) -> Costs:
         with pinned(f"{directory}/{nodes}", nodes) as (ports, processes):
             load(program, ports, 0.3, SHAPES[0])
             for shape in SHAPES:
-                before, began_s = counts(ports), sum(processor_seconds(processes))
+                before, began_s = counts(ports), processor_s(processes)
                 requests = load(program, ports, seconds, shape)["ops"]
-                spent_us = 1e6 * (sum(processor_seconds(processes)) - began_s)
+                spent_us = 1e6 * (processor_s(processes) - began_s)
                 rows.append(np.array([2 * requests / shape[1], *(counts(ports) - before)]) / spent_us)
                 names.append(f"{nodes} nodes, {shape}: {spent_us / requests:.1f} us a request")
     # Each row sums up to 1 with the right costs. A cost below 0 is left out.

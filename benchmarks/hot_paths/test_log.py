@@ -3,7 +3,6 @@
 A store has 100,000 keys of 16 bytes, with values of 100 bytes. Each round puts or gets 1,000 random keys,
 one by one or in a batch. Nothing is synced, and all files are in the page cache. LMDB writes through its
 memory map, and has one transaction for each call. The floor writes to a file, or looks a key up in a dict.
-``benchmarks/compare/engines.py`` compares more stores, sizes and loads.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What does the log engine cost from Python: reads and writes, one at a time and in hundreds, and an open?
 
 16-byte digests, 100-byte values, one file in the system's cache, nothing synced. How that compares with other
-stores is ``benchmarks/compare/engines.py``. Not measured: a cold disk, syncs, values larger than a page.
+stores is ``benchmarks/hot_paths``. Not measured: a cold disk, syncs, values larger than a page.
 """
 
 from __future__ import annotations

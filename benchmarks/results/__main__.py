@@ -1,4 +1,4 @@
-"""Measures RESULTS.md, and writes its tables and its plot.
+"""Measures RESULTS.md, and writes its tables and its plots.
 
     python -m benchmarks.results [SECTION...] [--rounds 3] [--seconds 1] [--trial DIRECTORY]
 
@@ -15,9 +15,12 @@ import traceback
 from pathlib import Path
 
 from benchmarks.results import machine, page
-from benchmarks.results.sections import SECTIONS, Effort
+from benchmarks.results.effort import Effort
+from benchmarks.results.sections import SECTIONS
 
 TRIAL = Effort(rounds=1, seconds=0.05, keys=500, checks_drift=False)
+PROGRAMS = {"ycsb": ("go", "etcd"), "http": ("wrk",), "memory-and-disk": ("redis-benchmark",)}
+"""The programs that a section needs besides redis-server."""
 
 
 def main() -> None:
@@ -31,8 +34,9 @@ def main() -> None:
         parser.error(f"there is no section {unknown[0]}; choose from {', '.join(SECTIONS)}")
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be above 0")
-    if not shutil.which("redis-server"):
-        parser.error("redis-server must be on the PATH")
+    needed = [program for name in options.sections or SECTIONS for program in PROGRAMS.get(name, ())]
+    if missing := [program for program in ("redis-server", *needed) if not shutil.which(program)]:
+        parser.error(f"these programs must be on the PATH: {', '.join(missing)}")
 
     path, effort = machine.ROOT / "benchmarks" / "RESULTS.md", Effort(options.rounds, options.seconds)
     if options.trial:

@@ -3,37 +3,50 @@
 from __future__ import annotations
 
 import json
+import os
 import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.compare import commands, contexts, exact, import_export, lone_requests, overload
+from benchmarks.compare import (
+    clients,
+    commands,
+    contexts,
+    exact,
+    failures,
+    import_export,
+    lone_requests,
+    moving_data,
+    overload,
+    ycsb,
+)
 from benchmarks.compare.command_examples import COMMON, COUNT_SCRIPT, WINDOW_SCRIPT, Example
 from benchmarks.compare.servers import (
-    KEYS,
     REDIS_PORT,
     SADIK_PORT,
     Loads,
     fill,
     processor_s,
     redis,
+    redis_processes,
     resident_bytes,
     sadik,
 )
-from benchmarks.results import machine, plot
+from benchmarks.results import machine, planning, plot
+from benchmarks.results.effort import LOADS, Effort, cost_us, rounded
 from benchmarks.results.page import Section, table
+from sadik.cli.remote import Remote
+from sadik.settings import Address
 
-LOADS = {"SET": ("set", 1), "GET": ("get", 1), "SET × 16": ("set", 16), "GET × 16": ("get", 16)}
-"""The mode of the load generator, and the requests in flight on each connection."""
 CLUSTERS = {"one node": 1, "three nodes": 3}
-OFFERED = (0.5, 1, 2, 5)
+OFFERED = (1, 2, 5)
 """Loads as multiples of a server's capacity."""
 VARIANTS = {
     " NX PX ": "`SET ... NX PX`",
@@ -44,35 +57,11 @@ VARIANTS = {
 """Titles of the requests that share their command with another one, by a part of the request."""
 LIBRARIES = {name.lower(): name for name in ("xxhash", "vectorclock", "pymerkle", "RocksDB", "LMDB")}
 """The libraries in ``benchmarks/hot_paths``, by the names of their tests."""
-
-
-@dataclass(frozen=True)
-class Effort:
-    """The size of a measurement: the runs of each load, the time of a run, and the keys."""
-
-    rounds: int
-    seconds: float
-    keys: int = KEYS
-    checks_drift: bool = True
-    before_run: Callable[[], object] = lambda: None
-
-    def medians(self, contenders: Mapping[str, Callable[[], float]]) -> dict[str, float]:
-        """Run the contenders in turns. Every other round is reversed, because a run may slow the next one."""
-        found: dict[str, list[float]] = {name: [] for name in contenders}
-        for number in range(self.rounds):
-            for name in list(contenders)[:: -1 if number % 2 else 1]:
-                self.before_run()
-                found[name].append(contenders[name]())
-        return {name: statistics.median(figures) for name, figures in found.items()}
-
-    def run(self, loads: Loads, ports: list[int], mode: str, depth: int, figure: str = "ops_per_s") -> float:
-        """One figure of one run of the load generator."""
-        return rounded(loads.run(ports, mode, depth, keys=self.keys)[figure])
-
-
-def rounded(figure: float) -> float:
-    """A figure with three significant digits. Further digits are noise."""
-    return float(f"{figure:.3g}")
+FAULTS = {
+    "freeze": "the node is paused",
+    "quota": "it may run 20 ms in each 100 ms",
+    "slow-disk": "each of its syncs takes half a second longer",
+}
 
 
 def rate_rows(rates: plot.Rates) -> list[list[str]]:
@@ -102,6 +91,86 @@ def get_and_put(effort: Effort) -> Section:
     ]
     head = ["CPU time per request, µs", "get: servers", "get: caller", "put: servers", "put: caller"]
     return Section(table(head, rows))
+
+
+def cost_rows(effort: Effort, *contenders: tuple[list[int], dict[str, clients.Load]]) -> dict[str, list[str]]:
+    """For get and put, the CPU time of two contenders and its ratio. Each has processes and loads."""
+    rows = {}
+    for operation in ("put", "get"):
+        runs = {
+            str(n): partial(cost_us, pids, loads[operation]) for n, (pids, loads) in enumerate(contenders)
+        }
+        for warm_up in runs.values():
+            warm_up()
+        ours, theirs = effort.medians(runs).values()
+        rows[operation] = [f"{ours:.1f}", f"{theirs:.1f}", f"{ours / theirs:.2f}"]
+    return dict(sorted(rows.items()))
+
+
+def python_client(effort: Effort) -> Section:
+    effort, rows = replace(effort, rounds=2 * effort.rounds - 1), []
+    with (
+        TemporaryDirectory() as directory,
+        sadik(directory) as (ports, nodes),
+        clients.python_loads(ports[0], max(effort.keys // 25, contexts.TASKS)) as ways,
+    ):
+        for side, processes in ("caller", [os.getpid()]), ("nodes", nodes):
+            for way, both in ways.items():
+                costs = cost_rows(effort, *((processes, loads) for loads in both))
+                rows += [[f"{side}: {way}, {operation}", *cells] for operation, cells in costs.items()]
+    return Section(table(["CPU time per request, µs", "Sadik's client", clients.OTHER, "ratio"], rows))
+
+
+def http(effort: Effort) -> Section:
+    with (
+        TemporaryDirectory() as directory,
+        sadik(directory) as (ports, nodes),
+        clients.bare_aiohttp() as (bare_port, bare),
+    ):
+        moving_data.ask("PUT", "/v1/buckets/0", {"lww": True})
+        loads = partial(clients.http_loads, directory, seconds=effort.seconds)
+        costs = cost_rows(effort, (nodes, loads(ports[0] + 1)), ([bare], loads(bare_port)))
+    rows = [[f"`{operation.upper()}`", *cells] for operation, cells in costs.items()]
+    return Section(table(["CPU time per request, µs", "three nodes", "bare aiohttp", "ratio"], rows))
+
+
+def ycsb_workloads(effort: Effort) -> Section:
+    other, server = list(machine.other_servers().items())[-1]
+    etcd_name = f"etcd {machine.output_of('etcd', '--version').split()[2]}"
+    sizes = [f"recordcount={effort.keys // 10}", f"operationcount={effort.keys // 10}"]
+    values, hashes = ["redis.datatype=string", "writeallfields=true"], ["redis.datatype=hash", "table=hashes"]
+    with TemporaryDirectory() as directory, ExitStack() as stack:
+        program = ycsb.build(directory)
+        (port, *_), nodes = stack.enter_context(sadik(directory))
+        (strong_port, *_), strong_nodes = stack.enter_context(
+            sadik(f"{directory}/strong", base_port=SADIK_PORT + 100)
+        )
+        exact.make_exact(strong_port)
+        theirs = stack.enter_context(redis(directory, program=server)), redis_processes()
+        contenders = {
+            "Sadik": ([port], nodes, values),
+            other: (*theirs, values),
+            "Sadik, strongly consistent": ([strong_port], strong_nodes, values),
+            etcd_name: (*stack.enter_context(ycsb.etcd(directory)), ["db=etcd", *values]),
+            "Sadik, hashes": ([port], nodes, hashes),
+            f"{other}, hashes": (*theirs, hashes),
+        }
+        runs = effort.turns(
+            {
+                name: partial(ycsb.run, program, ports, servers, [*sizes, *properties])
+                for name, (ports, servers, properties) in contenders.items()
+            }
+        )
+    tables = []
+    for index, (title, form) in enumerate(
+        {"YCSB, requests per second": ",.0f", "YCSB, servers' CPU time per request, µs": ".1f"}.items()
+    ):
+        rows = []
+        for name, phases in runs.items():
+            medians = (statistics.median(run[letter][index] for run in phases) for letter in ycsb.WORKLOADS)
+            rows.append([name, *(format(rounded(median), form) for median in medians)])
+        tables.append(table([title, *ycsb.WORKLOADS.upper()], rows))
+    return Section("\n\n".join(tables))
 
 
 def get_and_set(effort: Effort) -> Section:
@@ -259,6 +328,45 @@ def tls(effort: Effort) -> Section:
     return Section(table(["rate with TLS, as a ratio to the rate without", *LOADS], rows))
 
 
+def tracing(effort: Effort) -> Section:
+    with TemporaryDirectory() as directory, sadik(directory, 1) as (ports, processes):
+        loads, node = Loads(directory, effort.seconds), Remote(Address("127.0.0.1", ports[0] + 1))
+
+        def run(depth: int, is_on: bool) -> float:
+            name = node.post("/v1/trace", {"salt": "0" * 32})["trace"] if is_on else ""
+            cost = cost_us(processes, lambda: loads.run(ports, "mix", depth, keys=1000)["ops"])
+            node.ask("DELETE", "/v1/trace", query={"trace": name})
+            return cost
+
+        rows = []
+        for title, depth in ("no pipelining", 1), ("pipelines of 16", 16):
+            costs = effort.medians({"off": partial(run, depth, False), "on": partial(run, depth, True)})
+            rows.append([title, *(f"{cost:.1f}" for cost in costs.values())])
+    return Section(table(["CPU time per request, µs", "without a trace", "with a trace"], rows))
+
+
+def faults(effort: Effort) -> Section:
+    seconds, (other, program) = 5 * effort.seconds, list(machine.other_servers().items())[-1]
+    stores = {"Sadik": failures.sadik, f"{other} Cluster": partial(failures.valkey, program=program)}
+    found = {}
+    for name, start in stores.items():
+        with TemporaryDirectory() as directory, start(Path(directory)) as store:
+            found[name] = failures.measure(name, store, list(FAULTS), seconds)
+    rows = [
+        [
+            title,
+            *("{}; {}".format(*failures.count(one[fault])) if fault in one else "" for one in found.values()),
+        ]
+        for fault, title in FAULTS.items()
+    ]
+    frozen = {name: outcomes["freeze"] for name, outcomes in found.items()}
+    svg = plot.draw_latencies(frozen, (failures.BEFORE_S, failures.BEFORE_S + seconds), failures.LATE_S)
+    text = table(["fault", *(f"{name}: late; failed" for name in found)], rows)
+    return Section(
+        f"{text}\n\n![Latency while one node is paused](frozen-node.svg)", {"frozen-node.svg": svg}
+    )
+
+
 def hot_paths(effort: Effort) -> Section:
     with TemporaryDirectory() as directory:
         report = Path(directory, "report.json")
@@ -291,11 +399,13 @@ def overloads(effort: Effort) -> Section:
     for name, program in [("Sadik", ""), list(machine.other_servers().items())[-1]]:
         with overload.servers("scripts", program) as (ports, requests):
             bursts = {one: burst(ports, requests, one, 0, 8 * effort.seconds) for one in OFFERED}
+            retried = burst(ports, requests, 2, 2, 8 * effort.seconds)
         curves[name] = {factor: one.share for factor, one in bursts.items()}
-        cells = [f"{burst.share:.0%}; {burst.recovery_s:g} s" for burst in bursts.values()]
+        cells = [f"{burst.share:.0%}; {burst.recovery_s:g} s" for burst in (*bursts.values(), retried)]
         capacity = statistics.median(burst.capacity for burst in bursts.values())
         rows.append([name, f"{rounded(capacity):,.0f}", *cells])
     head = ["answered in time; recovery", "capacity per second", *(f"{factor:g} ×" for factor in OFFERED)]
+    head.append("2 ×, with retries")
     text = f"![Answered against offered load, as in the table below](overload.svg)\n\n{table(head, rows)}"
     return Section(text, {"overload.svg": plot.draw_goodput(curves)})
 
@@ -307,13 +417,23 @@ def import_and_export(effort: Effort) -> Section:
 
 
 SECTIONS = {
-    "get-and-put-with-contexts": get_and_put,
     "get-and-set": get_and_set,
+    "ycsb": ycsb_workloads,
     "commands": common_commands,
     "one-by-one": one_by_one,
+    "get-and-put-with-contexts": get_and_put,
+    "python-client": python_client,
+    "http": http,
     "strongly-consistent-buckets": strong_buckets,
-    "overload": overloads,
     "tls": tls,
+    "tracing": tracing,
+    "cluster-size": planning.cluster_size,
+    "several-processes": planning.several_processes,
+    "memory-and-disk": planning.memory_and_disk,
+    "cold-data": planning.cold_reads,
+    "rebalancing": planning.rebalancing,
+    "faults": faults,
+    "overload": overloads,
     "the-four-hot-paths": hot_paths,
     "import-and-export": import_and_export,
 }

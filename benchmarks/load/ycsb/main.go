@@ -1,4 +1,4 @@
-// YCSB's workloads A, B, C and F on a server that speaks Redis' protocol, by go-ycsb.
+// YCSB's workloads A, B, C and F on a server that speaks Redis' protocol, or on etcd with db=etcd, by go-ycsb.
 //
 //	go run . ADDRESS WORKLOADS [NAME=VALUE ...]
 //
@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/magiconair/properties"
+	_ "github.com/pingcap/go-ycsb/db/etcd"
 	_ "github.com/pingcap/go-ycsb/db/redis"
 	"github.com/pingcap/go-ycsb/pkg/client"
 	"github.com/pingcap/go-ycsb/pkg/measurement"
@@ -35,6 +36,7 @@ var workloads = map[string]map[string]string{
 }
 
 const defaults = `
+db = redis
 threadcount = 10
 recordcount = 1000
 operationcount = 10000
@@ -80,6 +82,7 @@ func (db *checked) Insert(ctx context.Context, table, key string, values map[str
 func run(name string, own map[string]string, address string, given []string) (bool, error) {
 	settings := properties.MustLoadString(defaults)
 	settings.MustSet("redis.addr", address)
+	settings.MustSet("etcd.endpoints", address)
 	for key, value := range own {
 		settings.MustSet(key, value)
 	}
@@ -100,7 +103,11 @@ func run(name string, own map[string]string, address string, given []string) (bo
 		return false, err
 	}
 	defer workload.Close()
-	database, err := ycsb.GetDBCreator("redis").Create(settings)
+	creator := ycsb.GetDBCreator(settings.MustGetString("db"))
+	if creator == nil {
+		return false, fmt.Errorf("db must be redis or etcd")
+	}
+	database, err := creator.Create(settings)
 	if err != nil {
 		return false, err
 	}
