@@ -11,8 +11,9 @@ import pytest
 from sadik.sim import testbed
 from sadik.sim.nodes.node import HTTP_PORT, RESP_PORT
 from sadik.sim.work import MEASURED
+from tests.api.http import socketless
 from tests.api.resp_node import command
-from tests.commands.nodes import BUCKETS, serving
+from tests.commands.nodes import BUCKETS, serving, slow_link
 from tests.node.cluster import run
 from tests.node.takeover.requests import WRITES, ask, coordinator_and_peer, send
 
@@ -83,6 +84,22 @@ def test_a_burst_of_large_http_writes_waits_for_the_links():
         assert Counter(await asyncio.gather(*requests)) == {"ok": 100}
 
     play(scenario, slowness=0)
+
+
+@pytest.mark.parametrize(("method", "body", "status"), [("GET", None, 404), ("PUT", b"v", 204)])
+def test_http_request_queues_behind_a_full_window(method, body, status):
+    async def scenario():
+        async with serving(3, "plain") as nodes:
+            for peer in ("n2", "n3"):
+                slow_link(nodes, "n1", peer, 0.02)
+            window = bytes(nodes.node("n1").config.peers.peer_queue_bytes_max // 8)
+            large = asyncio.create_task(socketless.ask(nodes, "n1", "PUT", "/v1/kv/0/k", {}, window))
+            await nodes.pass_s(0.01)
+            assert (await socketless.ask(nodes, "n1", method, "/v1/kv/0/other", {}, body)).status == status
+            assert (await large).status == 204
+            assert nodes.node("n1").load._queue_seconds.sum > 0.02
+
+    run(scenario())
 
 
 @pytest.mark.deep

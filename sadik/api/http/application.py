@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-from email.utils import formatdate
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -25,7 +24,8 @@ from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.protocol import preconditions, problems
 from sadik.api.http.protocol.connection import HttpConnection
 from sadik.api.http.protocol.problems import ProblemError
-from sadik.api.http.protocol.transfers import ByteBudget, Reservation, body_bytes, read_body, send
+from sadik.api.http.protocol.response import Response
+from sadik.api.http.protocol.transfers import ByteBudget, Reservation, read_body, send
 from sadik.api.http.routes.endpoint import Endpoint, Request
 from sadik.api.http.routes.node_routes import is_browser
 from sadik.api.http.routes.services import Services
@@ -39,6 +39,26 @@ if TYPE_CHECKING:
 
 _SPARE_REQUESTS: Final = (("GET", Route.LINES), ("DELETE", Route.BUCKET))
 """The only requests that may name a conversion's internal bucket (``SPARE_PREFIX``): export and removal."""
+
+
+class _Sent(web.StreamResponse):
+    """Stands for a response that has been sent. It only tells aiohttp whether to keep the connection."""
+
+    keep_alive = True
+
+    def __init__(self, *, keep_alive: bool) -> None:
+        super().__init__()
+        self.keep_alive = keep_alive
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        pass
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        pass
+
+
+_KEEP_ALIVE: Final = _Sent(keep_alive=True)
+_CLOSE: Final = _Sent(keep_alive=False)
 
 
 class Application:
@@ -75,27 +95,23 @@ class Application:
                     self._charge_quota(request, target, user)
                     response = await self._answer(request, target, reservation, user)
                     large = request.method == "GET" and route.policy.serves_keys
-                    if large and not reservation.take(body_bytes(response)):
+                    if large and not reservation.take(len(response.body)):
                         raise problems.busy("too many request and response bodies in flight; try again")
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
                     problem = problems.handle_error(error, request.method)
                     self._instruments.count_problem(problem, route, request.method)
                     response = problems.render(problem)
-                if "Expect" in request.headers and request.can_read_body:
-                    # The client got no "100 Continue". Its body may or may not come, so no request can
-                    # follow.
-                    response.force_close()
-                response.headers["Server"] = "sadik"
-                # All times in an answer come from this node's clock.
-                response.headers["Date"] = formatdate(self._clock.wall_ms() / 1000, usegmt=True)
-                response.headers["X-Content-Type-Options"] = "nosniff"
+                # A client that got no "100 Continue" may or may not send its body, so no request can follow.
+                if not request.keep_alive or ("Expect" in request.headers and request.can_read_body):
+                    response.close = True
                 seconds = (self._clock.monotonic_ns() - started_ns) / 1e9
                 self._instruments.count(route, request.method, response, seconds)
-                if not await send(request, response, self._limits):
+                if not await send(request, response, self._clock.wall_ms(), self._limits):
                     self._instruments.cut_off.add()
+                    return _CLOSE
         finally:
             connection.on_request_end()
-        return response
+        return _CLOSE if response.close else _KEEP_ALIVE
 
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
         """Authenticate and authorize a request, and return its user. Raises ``ProblemError`` (401, 403)."""
@@ -186,7 +202,7 @@ class Application:
 
     async def _answer(
         self, http: web.BaseRequest, target: Target, reservation: Reservation, user: User
-    ) -> web.Response:
+    ) -> Response:
         """Run the endpoint's handler, and write administrative changes to the audit log."""
         route, bucket, key, query = target
         endpoint, read = route.endpoints[http.method], partial(self._read_body, http, reservation)
@@ -198,7 +214,7 @@ class Application:
         with audited(user.name, client_address(http), change, partial(_audited_arguments, request)):
             return await self._run_handler(endpoint, request)
 
-    async def _run_handler(self, endpoint: Endpoint[Any, Any], request: Request[Any]) -> web.Response:
+    async def _run_handler(self, endpoint: Endpoint[Any, Any], request: Request[Any]) -> Response:
         if endpoint.method == "POST":
             await self._receive_post(request)
         return endpoint.returns.render(await endpoint.handler(request))

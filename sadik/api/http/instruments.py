@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from aiohttp import web
-
 from sadik.api.http.endpoints import DATA_ROUTES, Route
 from sadik.api.http.protocol.problems import ProblemError
-from sadik.api.http.protocol.transfers import body_bytes
+from sadik.api.http.protocol.response import Response
 from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.errors import Overloaded
 from sadik.features.access.permissions import Permission
@@ -89,11 +87,11 @@ class HttpInstruments:
         if route in _CLIENT_ROUTES and not is_bucket_change and problem.code != "NOTFOUND":
             self._client_errors.add(problem.code)
 
-    def count(self, route: Route | None, method: str, response: web.Response, seconds: float) -> None:
+    def count(self, route: Route | None, method: str, response: Response, seconds: float) -> None:
         """Count one answer."""
         name = "unknown" if route is None else route.label
         known = method if method in _METHODS else "other"
         self._requests.labels(name, known, _CLASSES[response.status // 100 - 1]).add()
         self._seconds.labels(name).observe(seconds)
         if method != "HEAD":
-            self.sent_bytes.add(body_bytes(response))
+            self.sent_bytes.add(len(response.body))

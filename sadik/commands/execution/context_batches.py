@@ -53,7 +53,7 @@ class ContextBatches:
                 job.operation = None
             return False
         pipeline.open += 1
-        options = None if jobs[0].options == DEFAULT else jobs[0].options
+        options = None if jobs[0].options is DEFAULT or jobs[0].options == DEFAULT else jobs[0].options
         self._runs.setdefault((pipeline.bucket, options), []).append((pipeline, jobs))
         return True
 

@@ -30,7 +30,7 @@ from sadik.kernels import digest, versions
 from sadik.node.coordinator.context_operations import decode_siblings
 from sadik.node.coordinator.writes import check_payload, encode_put
 from sadik.node.data.records import Record
-from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 T = TypeVar("T")
 
@@ -99,7 +99,7 @@ class SiblingValues:
             job.written, job.need = job.keys, ENTRIES.need
             jobs.append(job)
         found = []
-        for reply in await self._run_all(records[0].bucket, jobs):
+        for reply in await self._run(Session.of_http(records[0].bucket), jobs):
             if isinstance(reply, Failure):
                 sadik_commands.write_reply_or_raise(reply)
             assert isinstance(reply, list)
@@ -119,7 +119,7 @@ class SiblingValues:
         job.options, job.need, job.written = options, THIS_NODE, job.keys[:1]
         job.operation, job.first_arguments = operation, [b"SADIK.LOOK", *keys]
         job.handler = lambda call: _ReadResult(handler(call))
-        reply = await self._run(bucket, job)
+        [reply] = await self._run(Session.of_http(bucket), [job])
         if isinstance(reply, Failure):
             sadik_commands.write_reply_or_raise(reply)
         assert isinstance(reply, _ReadResult)
@@ -164,16 +164,19 @@ class SiblingValues:
                 may have happened.
             Unavailable: Too few replicas have stored the write in time, as durably as their mode promises.
         """
-        self._server.node.routing.check_options(bucket, options)
+        if options is not DEFAULT:
+            self._server.node.routing.check_options(bucket, options)
         # This raises the error of a key that is too long.
         digest.address_name(bucket, key)
         check_payload(payload, self._server.value_bytes_max)
         quorums, times = (options.w, options.pw), (options.timeout_ms or 0, options.ttl_ms)
         request = WriteRequest(bucket, key, payload, context, metadata, *quorums, *times, 0, condition)
-        job = job_of(Session.of_http(bucket), sadik_commands.WRITE, sadik_commands.words_of_write(request))
+        session = Session.of_http(bucket)
+        job = job_of(session, sadik_commands.WRITE, sadik_commands.words_of_write(request))
         if condition is None:
             job.operation = columns.CONTEXT_PUT, encode_put(context or b"", payload, metadata), _write_reply
-        return decoded(sadik_commands.write_reply_or_raise(await self._run(bucket, job)), WriteReply)
+        [reply] = await self._run(session, [job])
+        return decoded(sadik_commands.write_reply_or_raise(reply), WriteReply)
 
     async def import_pages(
         self, bucket: bytes, pages: Sequence[tuple[bytes, Dump]]
@@ -211,8 +214,5 @@ class SiblingValues:
             bucket, key, None, context=context, metadata=b"", options=options, condition=condition
         )
 
-    async def _run(self, bucket: bytes, job: Job) -> Reply:
-        return (await self._run_all(bucket, [job]))[0]
-
-    def _run_all(self, bucket: bytes, jobs: list[Job]) -> Awaitable[list[Reply]]:
-        return self._server.executor.run_jobs(Session.of_http(bucket), jobs, is_admitted=False)
+    def _run(self, session: Session, jobs: list[Job]) -> Awaitable[list[Reply]]:
+        return self._server.executor.run_jobs(session, jobs, is_admitted=False)

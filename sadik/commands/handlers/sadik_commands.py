@@ -178,10 +178,10 @@ def words_of_write(request: WriteRequest) -> list[bytes]:
 
 def _options_of_write(arguments: list[bytes]) -> RequestOptions:
     request = decoded(arguments[2], _WriteOptions)
-    options = RequestOptions(
-        w=request.w, pw=request.pw, timeout_ms=request.timeout_ms or None, ttl_ms=request.ttl_ms
-    )
-    return DEFAULT if options == DEFAULT else options
+    w, pw, timeout_ms, ttl_ms = request.w, request.pw, request.timeout_ms or None, request.ttl_ms
+    if w is None and pw is None and timeout_ms is None and ttl_ms is None:
+        return DEFAULT
+    return RequestOptions(w=w, pw=pw, timeout_ms=timeout_ms, ttl_ms=ttl_ms)
 
 
 class _WriteOptions(Packed, array_like=True, frozen=True):

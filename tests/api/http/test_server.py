@@ -9,21 +9,22 @@ import pytest
 from tests.api.http_harness import HOST_HEADER, Harness, run
 
 
-def test_stop_lets_requests_in_progress_finish() -> None:
+@pytest.mark.parametrize(("method", "body", "status"), [("GET", None, 200), ("PUT", b"ab", 204)])
+def test_stop_lets_requests_in_progress_finish(method: str, body: bytes | None, status: int) -> None:
     """New connections are refused, idle ones are closed, and a waiting client gets its response."""
 
     async def test(http: Harness) -> None:
-        http.coordinator.gate = asyncio.Event()
         idle, waiting = await http.connect(), await http.connect()
-        assert (await idle.request("GET", "/health")).status == 200
-        await waiting.send(b"PUT /v1/kv/b/k HTTP/1.1\r\n" + HOST_HEADER + b"Content-Length: 2\r\n\r\nab")
-        await http.until(lambda: bool(http.coordinator.calls))
+        assert (await idle.request("PUT", "/v1/kv/b/k", {}, b"old")).status == 204
+        http.coordinator.gate = asyncio.Event()
+        answer = asyncio.create_task(waiting.request(method, "/v1/kv/b/k", {}, body))
+        await http.until(lambda: len(http.coordinator.calls) == 2)
         stopping = asyncio.create_task(http.server.stop(10))
         assert await idle.closed()
         with pytest.raises(ConnectionError):
             await asyncio.open_connection("127.0.0.1", http.port)
         http.coordinator.gate.set()
-        assert (await waiting.answer()).status == 204
+        assert (await answer).status == status
         assert await waiting.closed()
         await stopping
 

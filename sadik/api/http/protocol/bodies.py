@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +47,7 @@ _NAME: Final = re.compile(rf"{_TOKEN}\Z")
 # and from other nodes.
 _TEXT: Final = re.compile("[^\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]*\\Z")
 _CONTENT_TYPE_BYTES_MAX: Final = 255
+_DOT: Final = struct.Struct(">QQ")
 
 
 class Metadata(msgspec.Struct, array_like=True, frozen=True):
@@ -82,8 +84,9 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
         InvalidRequest: A content type or a field that could not be sent back in a header, or a repeated name.
         LimitReached: More than ``METADATA_BYTES_MAX`` once encoded.
     """
-    media_type = CONTENT_TYPE_DEFAULT if content_type is None else content_type
-    if len(media_type) > _CONTENT_TYPE_BYTES_MAX or not _MEDIA_TYPE.match(media_type):
+    if content_type is None:
+        content_type = CONTENT_TYPE_DEFAULT
+    elif len(content_type) > _CONTENT_TYPE_BYTES_MAX or not _MEDIA_TYPE.match(content_type):
         raise InvalidRequest(f"Content-Type must be a media type of at most {_CONTENT_TYPE_BYTES_MAX} bytes")
     by_name: dict[str, str] = {}
     for name, value in fields:
@@ -97,9 +100,9 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
         if lower in by_name:
             raise InvalidRequest(f"{METADATA_PREFIX}{name[:64]} is given twice")
         by_name[lower] = value
-    if not by_name and media_type == CONTENT_TYPE_DEFAULT:
+    if not by_name and content_type == CONTENT_TYPE_DEFAULT:
         return b""
-    encoded = msgspec.msgpack.encode(Metadata(media_type, dict(sorted(by_name.items()))))
+    encoded = msgspec.msgpack.encode(Metadata(content_type, dict(sorted(by_name.items()))))
     if len(encoded) > METADATA_BYTES_MAX:
         raise LimitReached(
             f"content type and metadata are too large: {len(encoded)} bytes; the limit is "
@@ -145,7 +148,7 @@ def entity_tag(values: Sequence[versions.Value], form: str, context: bytes = b""
     Args:
         context: The causal context, if the body includes it. It can change while the values stay the same.
     """
-    dots = b"".join(value.actor.to_bytes(8, "big") + value.stamp.to_bytes(8, "big") for value in values)
+    dots = b"".join([_DOT.pack(value.actor, value.stamp) for value in values])
     return f'"{hashlib.blake2b(dots + context, digest_size=16, person=form.encode()).hexdigest()}"'
 
 

@@ -27,7 +27,7 @@ from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.protocol.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.protocol.probes import ProbeConnection, Probes
-from sadik.api.http.protocol.problems import ProblemError, busy, raw_response, render
+from sadik.api.http.protocol.problems import MEDIA_TYPE, ProblemError, busy, document, raw_response
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tracebacks import drop_traceback
 from sadik.node.coordinator.resume_guard import ResumeGuard
@@ -189,11 +189,12 @@ class HttpConnection(web.RequestHandler):
         Args:
             is_cancellable: Cancel the request if its client times out later.
         """
-        if is_write and self._connections.resume_guard.hold_if_needed((resumed := asyncio.Event()).set):
+        guard = self._connections.resume_guard
+        if is_write and guard.is_holding() and guard.hold_if_needed((resumed := asyncio.Event()).set):
             await resumed.wait()
         if self._has_given_up:
             raise busy("the client disconnected while the node was paused")
-        self._cancellable = asyncio.current_task() if is_cancellable else None
+        self._cancellable = asyncio.current_task(self._loop) if is_cancellable else None
 
     def on_request_start(self) -> None:
         """Note that a complete request head has reached its handler."""
@@ -239,8 +240,9 @@ class HttpConnection(web.RequestHandler):
         if exc is not None:
             drop_traceback(exc)
         self._connections.instruments.count_problem(problem)
-        response = render(problem)
-        response.headers["Server"] = "sadik"
+        headers = {"Content-Type": MEDIA_TYPE, "Server": "sadik"}
+        response = web.Response(status=problem.status, headers=headers, body=document(problem))
+        response.force_close()
         return response
 
     def _refusal(self, status: int, error: BaseException | None, message: str | None) -> ProblemError:

@@ -40,10 +40,10 @@ def check_digests(headers: CIMultiDictProxy[str], body: bytes) -> None:
 
 
 def _digests_in(headers: CIMultiDictProxy[str]) -> Iterator[tuple[str, str, str]]:
-    for text in headers.getall("Content-MD5", []):
+    for text in headers.getall("Content-MD5", ()):
         yield "Content-MD5", "md5", text.strip()
     for field in _FIELDS:
-        for item in ",".join(headers.getall(field, [])).split(","):
+        for item in ",".join(headers.getall(field)).split(",") if field in headers else ():
             name, _, text = item.strip().partition("=")
             if (algorithm := _ALGORITHMS.get(name.lower())) is not None:
                 yield field, algorithm, text.partition(";")[0].strip()

@@ -47,7 +47,9 @@ def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
         raise ProblemError(
             412, ConditionFailed.code, f"If-Match failed: the current ETag is {tag}", headers=kept
         )
-    return bool({"*", tag, f"W/{tag}"} & _tags(request, "If-None-Match"))
+    return "If-None-Match" in request.headers and bool(
+        {"*", tag, f"W/{tag}"} & _tags(request, "If-None-Match")
+    )
 
 
 def check_write(request: web.BaseRequest, *, is_value: bool, is_strong: bool) -> None:
@@ -65,14 +67,14 @@ def check_write(request: web.BaseRequest, *, is_value: bool, is_strong: bool) ->
 
 def condition_of(request: web.BaseRequest) -> Condition | None:
     """The condition of a write. Raises ``InvalidRequest`` for a header that lists no entity tags."""
+    if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
+        return None
     present = [name for name in _TAG_HEADERS if name in request.headers]
     for name in present:
         # A misspelt If-None-Match would match nothing, and the write would replace any value.
         text = _text(request, name)
         if text != "*" and (not _TAG.search(text) or _TAG.sub("", text).strip(", \t")):
             raise InvalidRequest(f"{name} must be * or a list of entity tags, each in double quotes")
-    if not present:
-        return None
     none_of = {tag.removeprefix("W/") for tag in _tags(request, "If-None-Match")}
     one_of = _versions(_tags(request, "If-Match")) if "If-Match" in present else None
     return Condition(one_of, _versions(none_of))

@@ -18,8 +18,8 @@ from http import HTTPStatus
 from typing import Final
 
 import msgspec
-from aiohttp import web
 
+from sadik.api.http.protocol.response import Response
 from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
     ConditionFailed,
@@ -160,13 +160,10 @@ def document(problem: ProblemError) -> bytes:
     return msgspec.json.encode(members, enc_hook=str)
 
 
-def render(problem: ProblemError) -> web.Response:
+def render(problem: ProblemError) -> Response:
     """The response for a problem."""
     headers = {"Content-Type": MEDIA_TYPE, **problem.headers}
-    response = web.Response(status=problem.status, body=document(problem), headers=headers)
-    if problem.close:
-        response.force_close()
-    return response
+    return Response(problem.status, headers, document(problem), problem.close)
 
 
 def _retry() -> dict[str, str]:

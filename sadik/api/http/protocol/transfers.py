@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import asyncio
 from types import TracebackType
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import HttpVersion11, web
+from aiohttp.http import StreamWriter
 
 from sadik.api.http.protocol.digests import check_digests
 from sadik.api.http.protocol.limits import HttpLimits
 from sadik.api.http.protocol.problems import ProblemError, busy
+from sadik.api.http.protocol.response import Response
 from sadik.errors import LimitReached
 
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -71,8 +73,8 @@ async def read_body(
             expectation, and 503 if there is no memory for it now. The connection closes.
         InvalidRequest: A broken digest.
     """
-    encodings = ",".join(request.headers.getall("Content-Encoding", [])).lower().split(",")
-    if any(encoding.strip() not in ("identity", "") for encoding in encodings):
+    encodings = ",".join(request.headers.getall("Content-Encoding", ())).lower()
+    if encodings and any(encoding.strip() not in ("identity", "") for encoding in encodings.split(",")):
         detail = "Content-Encoding is not supported: send the body uncompressed"
         raise ProblemError(415, "ENCODING", detail, headers={"Accept-Encoding": "identity"}, close=True)
     if "Content-Range" in request.headers:
@@ -82,21 +84,22 @@ async def read_body(
     announced = request.content_length
     if announced is not None and announced > bytes_max:
         raise _too_large(bytes_max)
-    await _confirm_expectation(request)
+    if "Expect" in request.headers:
+        await _confirm_expectation(request)
+    content, received, deadline = request.content, 0, 0.0
     chunks: list[bytes] = []
-    received = 0
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + limits.request_timeout_s
     try:
-        async with asyncio.timeout_at(deadline) as timeout:
-            while chunk := await request.content.readany():
-                received += len(chunk)
-                if received > bytes_max:
-                    raise _too_large(bytes_max)
-                if not reservation.take(len(chunk)):
-                    raise busy("too many request and response bodies in flight; try again", close=True)
-                chunks.append(chunk)
-                timeout.reschedule(deadline + received / limits.transfer_bytes_s_min)
+        while (chunk := content.read_nowait()) or not content.at_eof():
+            if not chunk:
+                deadline = deadline or asyncio.get_running_loop().time() + limits.request_timeout_s
+                async with asyncio.timeout_at(deadline + received / limits.transfer_bytes_s_min):
+                    chunk = await content.readany()
+            received += len(chunk)
+            if received > bytes_max:
+                raise _too_large(bytes_max)
+            if not reservation.take(len(chunk)):
+                raise busy("too many request and response bodies in flight; try again", close=True)
+            chunks.append(chunk)
     except TimeoutError:
         raise ProblemError(
             408, "TIMEOUT", "timed out reading the request body; nothing was changed", close=True
@@ -104,49 +107,42 @@ async def read_body(
     except (web.RequestPayloadError, ConnectionError) as error:
         detail = f"the request body is truncated or incorrectly framed: {error}"
         raise ProblemError(400, "ERR", detail, close=True) from None
-    body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+    body = b"".join(chunks)
     check_digests(request.headers, body)
     return body
 
 
-def body_bytes(response: web.Response) -> int:
-    return len(response.body) if isinstance(response.body, bytes | bytearray) else 0
-
-
-async def send(request: web.BaseRequest, response: web.Response, limits: HttpLimits) -> bool:
+async def send(request: web.BaseRequest, response: Response, wall_ms: int, limits: HttpLimits) -> bool:
     """Send an answer and wait until the operating system has taken all but a little of it.
 
     Returns:
         False when the client went away, or did not read at ``transfer_bytes_s_min`` and was cut off.
     """
-    size = body_bytes(response)
+    writer, body = cast("StreamWriter", request.writer), b"" if request.method == "HEAD" else response.body
     try:
-        async with asyncio.timeout(limits.request_timeout_s + size / limits.transfer_bytes_s_min):
-            await response.prepare(request)
-            await response.write_eof()
+        # The writer refuses control characters in headers, and sends the head together with the body.
+        await writer.write_headers(*response.head(request.method, request.version, wall_ms))
+        await writer.write(body, drain=False)
+        if request.protocol.writing_paused:
+            async with asyncio.timeout(limits.request_timeout_s + len(body) / limits.transfer_bytes_s_min):
+                await writer.drain()
     except TimeoutError:
         if (transport := request.transport) is not None:
             transport.abort()
         return False
     except ConnectionError:
         return False
-    # aiohttp keeps a connection's last request and response until the next one, so release their bodies.
-    response.body = None
-    if request.content.is_eof() and request.content.exception() is None:
+    # aiohttp keeps a connection's last request until the next one, so release a body that was not read.
+    if request.can_read_body and request.content.is_eof() and request.content.exception() is None:
         request.content.read_nowait()
     return True
 
 
 async def _confirm_expectation(request: web.BaseRequest) -> None:
-    expectation = request.headers.get("Expect")
-    if expectation is None:
-        return
-    if expectation.strip().lower() != "100-continue":
+    if request.headers["Expect"].strip().lower() != "100-continue":
         raise ProblemError(417, "ERR", "the only supported Expect value is 100-continue", close=True)
     if request.version >= HttpVersion11 and request.can_read_body:
         await request.writer.write(_CONTINUE)
-        # aiohttp would count these bytes as part of the answer.
-        request.writer.output_size = 0
 
 
 def _too_large(bytes_max: int) -> ProblemError:

@@ -9,12 +9,12 @@ import re
 from typing import Annotated, Any, Final
 
 import msgspec
-from aiohttp import web
 
 from sadik.api.http.documents.backups import Imported
 from sadik.api.http.protocol.bodies import BYTES, LINES
 from sadik.api.http.protocol.paths import parse_number, parse_query
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes.endpoint import Body, Request, RequestBody, json_response
 from sadik.api.http.routes.line_format import LINE_BYTES_MAX
 from sadik.api.http.routes.services import Backups, Services
@@ -76,7 +76,7 @@ JSON_LINES: Final[Body[None]] = Body(
 # Checkpoints.
 
 
-async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
+async def hold_checkpoint(request: Request[CheckpointOrder]) -> Response:
     """Create a checkpoint of this node's data files.
 
     The files are pinned until the DELETE, or until ten minutes pass without a read.
@@ -93,11 +93,11 @@ async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
     return json_response(await backups.relay.run(order.process, step), no_cache=False)
 
 
-async def read_checkpoint(request: Request[None]) -> web.Response:
+async def read_checkpoint(request: Request[None]) -> Response:
     """Read a file of a checkpoint."""
     backups, given = _backups(request), request.parameters("checkpoint", "file", "offset", optional="process")
     step = relay.ReadCheckpoint(given["checkpoint"], given["file"], parse_number(given["offset"], "offset"))
-    return web.Response(body=await backups.relay.run(given["process"], step), headers={"Content-Type": BYTES})
+    return Response(200, {"Content-Type": BYTES}, await backups.relay.run(given["process"], step))
 
 
 async def release_checkpoint(request: Request[None]) -> None:
@@ -109,7 +109,7 @@ async def release_checkpoint(request: Request[None]) -> None:
 # Restores.
 
 
-async def restore(request: Request[None]) -> web.Response:
+async def restore(request: Request[None]) -> Response:
     """Merge version sets of a backup on all replicas of their keys.
 
     The body is a packet in the internode format. The request is idempotent. A request with cluster_id and
@@ -151,7 +151,7 @@ async def restore_config(request: Request[ConfigOrder]) -> RestoredConfig:
 # Exports and imports.
 
 
-async def export_keys(request: Request[None]) -> web.Response:
+async def export_keys(request: Request[None]) -> Response:
     """Export keys and their values as JSON Lines."""
     lines, bucket = _backups(request).lines, request.bucket
     cursor = request.parameters("cursor")["cursor"] if request.query else "0"
@@ -169,7 +169,7 @@ async def export_keys(request: Request[None]) -> web.Response:
     headers = {"Content-Type": LINES, ORDER_HEADER: lines.key_order(bucket)}
     if following or within:
         headers[CURSOR_HEADER] = f"{following}{takes_parts}{within}"
-    return web.Response(body=found, headers=headers)
+    return Response(200, headers, found)
 
 
 async def import_keys(request: Request[None]) -> Imported:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from aiohttp import web
 
 from sadik.api.http.documents.keys import BucketList, BucketProperties
 from sadik.api.http.protocol import bodies
 from sadik.api.http.protocol.paths import escape
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes.endpoint import Request, json_response
 from sadik.features.access.permissions import Permission
 
@@ -21,7 +21,7 @@ async def list_buckets(request: Request[None]) -> BucketList:
     return {"buckets": [escape(name) for name in names if request.user.may(Permission.READ, name)]}
 
 
-async def properties(request: Request[None]) -> web.Response:
+async def properties(request: Request[None]) -> Response:
     """Properties of a bucket."""
     document = _properties(request)
     if (quotas := request.services.quotas) is not None:
@@ -29,7 +29,7 @@ async def properties(request: Request[None]) -> web.Response:
     return json_response(msgspec.json.encode(document))
 
 
-async def replace(request: Request[BucketProperties]) -> web.Response:
+async def replace(request: Request[BucketProperties]) -> Response:
     """Replace the properties of a bucket.
 
     Omitted properties are reset to their defaults. Unknown properties are rejected.
@@ -39,7 +39,7 @@ async def replace(request: Request[BucketProperties]) -> web.Response:
     return json_response(msgspec.json.encode(_properties(request)))
 
 
-async def change(request: Request[BucketProperties]) -> web.Response:
+async def change(request: Request[BucketProperties]) -> Response:
     """Change some properties of a bucket.
 
     Omitted properties are unchanged. Unknown properties are rejected.

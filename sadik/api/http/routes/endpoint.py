@@ -16,6 +16,7 @@ from aiohttp import web
 from sadik.api.http.openapi.schemas import JsonObject, reference
 from sadik.api.http.protocol.bodies import JSON, decode_document
 from sadik.api.http.protocol.paths import parse_query
+from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes.services import Services
 from sadik.errors import InvalidRequest
 from sadik.features.access.permissions import Permission, User
@@ -124,7 +125,7 @@ class Reply(Generic[_ResultT]):
     def __init__(self, responses: Mapping[int, JsonObject], documents: Sequence[type] = ()) -> None:
         self.responses, self.documents = responses, documents
 
-    def render(self, result: _ResultT) -> web.Response:
+    def render(self, result: _ResultT) -> Response:
         raise NotImplementedError
 
 
@@ -135,7 +136,7 @@ class Json(Reply[_ResultT]):
         super().__init__(_json_responses(document, description), [document])
         self._no_cache = no_cache
 
-    def render(self, result: _ResultT) -> web.Response:
+    def render(self, result: _ResultT) -> Response:
         return json_response(msgspec.json.encode(result), no_cache=self._no_cache)
 
 
@@ -145,14 +146,14 @@ class NoContent(Reply[None]):
     def __init__(self, description: str) -> None:
         super().__init__({204: {"description": description}})
 
-    def render(self, result: None) -> web.Response:
-        return web.Response(status=204)
+    def render(self, result: None) -> Response:
+        return Response(204, {})
 
 
-class Raw(Reply[web.Response]):
+class Raw(Reply[Response]):
     """The handler builds the response itself, so only tests check it against ``responses``."""
 
-    def render(self, result: web.Response) -> web.Response:
+    def render(self, result: Response) -> Response:
         return result
 
 
@@ -188,10 +189,10 @@ class Endpoint(Generic[_BodyT, _ResultT]):
         return [kind for kind in (self.takes.document, *self.returns.documents) if kind is not None]
 
 
-def json_response(body: bytes, *, no_cache: bool = True) -> web.Response:
+def json_response(body: bytes, *, no_cache: bool = True) -> Response:
     """A 200 response with an encoded JSON document."""
     headers = {"Content-Type": JSON, "Cache-Control": "no-cache"} if no_cache else {"Content-Type": JSON}
-    return web.Response(body=body, headers=headers)
+    return Response(200, headers, body)
 
 
 def _json_responses(document: type, description: str) -> dict[int, JsonObject]:

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from aiohttp import web
-
 from sadik.api.http.protocol.bodies import CONTEXT_HEADER
 from sadik.api.http.protocol.paths import parse_number
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes.endpoint import Request
 from sadik.api.http.routes.operator_routes import conflicts
 from sadik.api.traces import TracedRequest, TraceOrder, TracePiece, Tracer
@@ -45,7 +44,7 @@ def _tracer(request: Request[Any]) -> Tracer:
 
 
 def traced_request(
-    request: Request[None], response: web.Response | None, arrived_ns: int
+    request: Request[None], response: Response | None, arrived_ns: int
 ) -> Iterator[TracedRequest]:
     """Describe a request for a value as a ``TracedRequest``. ``response`` is None after an error."""
     http = request.http
@@ -58,6 +57,5 @@ def traced_request(
     elif http.method == "DELETE":
         operation, size = "delete", 0
     else:
-        body = None if response is None else response.body
-        operation, size = "gets", len(body) if isinstance(body, bytes) else 0
+        operation, size = "gets", 0 if response is None else len(response.body)
     yield TracedRequest(arrived_ns, client, request.bucket, request.key, operation, size)

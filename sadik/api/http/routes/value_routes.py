@@ -20,20 +20,22 @@ from sadik.api.http.protocol.bodies import JSON
 from sadik.api.http.protocol.limits import METADATA_BYTES_MAX
 from sadik.api.http.protocol.paths import parse_query
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes import explanations, trace_routes
 from sadik.api.http.routes.endpoint import Request, json_response
 from sadik.api.http.routes.requested_key import wrong_type
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, WrongType
-from sadik.node.quorums.options import RequestOptions, parse_options
+from sadik.node.quorums.options import DEFAULT, RequestOptions, parse_options
 
 if TYPE_CHECKING:
     from sadik.kernels import versions
 
 _FALSE: Final = ("0", "false")
 _TRUE: Final = ("", "1", "true")
+_METADATA_PREFIX: Final = bodies.METADATA_PREFIX.lower()
 
 
-async def read(request: Request[None]) -> web.Response:
+async def read(request: Request[None]) -> Response:
     """Read a key.
 
     Returns 200 with a single value as it was written, or 300 with the siblings as ``multipart/mixed``, newest
@@ -44,7 +46,7 @@ async def read(request: Request[None]) -> web.Response:
     return await _serve(request, _read)
 
 
-async def write(request: Request[None]) -> web.Response:
+async def write(request: Request[None]) -> Response:
     """Write a key.
 
     Replaces the values that the context in ``X-Sadik-Context`` covers. Without a context, the value becomes a
@@ -56,7 +58,7 @@ async def write(request: Request[None]) -> web.Response:
     return await _serve(request, _change)
 
 
-async def delete(request: Request[None]) -> web.Response:
+async def delete(request: Request[None]) -> Response:
     """Delete a key.
 
     Deletes the values that the context covers. Without a context, the tombstone is concurrent with the
@@ -66,8 +68,8 @@ async def delete(request: Request[None]) -> web.Response:
 
 
 async def _serve(
-    request: Request[None], operation: Callable[[Request[None]], Awaitable[web.Response]]
-) -> web.Response:
+    request: Request[None], operation: Callable[[Request[None]], Awaitable[Response]]
+) -> Response:
     """Run an operation, and report it to a running trace. A WRONGTYPE error gets the key's proper path."""
     trace, response = request.services.trace, None
     arrived_ns = 0 if trace is None else request.services.clock.monotonic_ns()
@@ -85,13 +87,13 @@ async def _serve(
 def _parse_query(query: bytes) -> tuple[bool, RequestOptions]:
     """Return the flag ``explain``, and the options in the other parameters."""
     if not query:
-        return False, RequestOptions()
+        return False, DEFAULT
     pairs = parse_query(query)
     explain = _flag([value for name, value in pairs if name.lower() == "explain"], "explain")
     return explain, parse_options(pair for pair in pairs if pair[0].lower() != "explain")
 
 
-async def _read(request: Request[None]) -> web.Response:
+async def _read(request: Request[None]) -> Response:
     node, (explain, options) = request.services.node, _parse_query(request.query)
     if explain:
         explanation = await node.keyspace.explain(request.bucket, request.key)
@@ -111,16 +113,14 @@ async def _read(request: Request[None]) -> web.Response:
     headers["ETag"] = preconditions.tag_of(result, form, is_strong=is_strong)
     # Conditions only apply to answers that would be 200 (RFC 9110, 13.2.1), so siblings are always sent.
     if len(siblings) == 1 and preconditions.is_unchanged(request.http, headers):
-        return web.Response(status=304, headers=headers)
+        return Response(304, headers)
     # A browser must not run a stored value as a script with the origin of this node's dashboard.
     headers["Content-Security-Policy"] = "sandbox"
     body, described = _represent(siblings, context, form)
-    return web.Response(
-        status=200 if len(siblings) == 1 else 300, body=body, headers={**headers, **described}
-    )
+    return Response(200 if len(siblings) == 1 else 300, headers | described, body)
 
 
-async def _change(request: Request[None]) -> web.Response:
+async def _change(request: Request[None]) -> Response:
     explain, options = _parse_query(request.query)
     if explain:
         raise InvalidRequest("explain is allowed only with GET")
@@ -134,7 +134,7 @@ async def _change(request: Request[None]) -> web.Response:
         )
     else:
         written = await values.delete(*address, context=context, options=options, condition=condition)
-    response = web.Response(status=204)
+    response = Response(204, {})
     if written.context:
         response.headers[bodies.CONTEXT_HEADER] = written.context.decode("ascii")
     if written.version:
@@ -164,14 +164,13 @@ def _context(request: web.BaseRequest) -> bytes | None:
 
 
 def _metadata(request: web.BaseRequest) -> bytes:
-    prefix = bodies.METADATA_PREFIX.lower()
     fields = [
-        (name[len(prefix) :], text)
+        (name[len(_METADATA_PREFIX) :], text)
         for name, text in request.headers.items()
-        if len(name) >= len(prefix) and name[: len(prefix)].lower() == prefix
+        if name.lower().startswith(_METADATA_PREFIX)
     ]
     # The size is checked before encoding, so oversized metadata is never copied.
-    if sum(len(name) + len(text) for name, text in fields) > 2 * METADATA_BYTES_MAX:
+    if fields and sum(len(name) + len(text) for name, text in fields) > 2 * METADATA_BYTES_MAX:
         raise LimitReached(f"content type and metadata exceed the limit of {METADATA_BYTES_MAX} bytes")
     return bodies.encode_metadata(request.headers.get("Content-Type"), fields)
 
@@ -184,9 +183,12 @@ def _flag(values: list[str], name: str) -> bool:
 
 def _wants_json(request: web.BaseRequest) -> bool:
     """True where ``Accept`` names JSON and does not prefer multipart to it."""
+    accepted = ",".join(request.headers.getall("Accept", ())).lower()
+    if JSON not in accepted:
+        return False
     weights = {JSON: 0.0, "multipart/mixed": 0.0}
-    for media_range in ",".join(request.headers.getall("Accept", [])).split(","):
-        kind, *parameters = (part.strip().lower() for part in media_range.split(";"))
+    for media_range in accepted.split(","):
+        kind, *parameters = (part.strip() for part in media_range.split(";"))
         if kind in weights:
             texts = [parameter[2:] for parameter in parameters if parameter.startswith("q=")]
             try:
