@@ -39,6 +39,7 @@ def _by_prefix(ending: str) -> dict[bytes, Route]:
 
 
 _ABSOLUTE: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)
+_HASH: Final = ord("#")
 _FIXED_ROUTES: Final = {route.template.encode(): route for route in Route if "{" not in route.template}
 _BUCKET_ROUTES: Final = _by_prefix("/{bucket}")
 _KEY_ROUTES: Final = _by_prefix("/{key}")
@@ -52,11 +53,11 @@ def resolve(target: bytes) -> Target:
         ProblemError: 404 for a path without a route.
         InvalidRequest: A broken percent-escape, a fragment, or a name of a length that is not allowed.
     """
-    if (absolute := _ABSOLUTE.match(target)) is not None:
+    if not target.startswith(b"/") and (absolute := _ABSOLUTE.match(target)) is not None:
         target = target[absolute.end() :]
         if not target.startswith(b"/"):
             target = b"/" + target
-    if b"#" in target:
+    if _HASH in target:
         raise InvalidRequest("a '#' in a request target must be escaped as %23")
     path, _, query = target.partition(b"?")
     if (route := _FIXED_ROUTES.get(path)) is not None:

@@ -13,6 +13,8 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from sadik.errors import InvalidRequest
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_PERCENT: Final = ord("%")
+"""``in`` finds a number in bytes several times faster than a byte string."""
 _PARAMETERS_MAX: Final = 16
 
 
@@ -22,7 +24,7 @@ def unescape(raw: bytes) -> bytes:
     Raises:
         InvalidRequest: A ``%`` without two hexadecimal digits.
     """
-    if b"%" not in raw:
+    if _PERCENT not in raw:
         return raw
     if (bad := _BAD_ESCAPE.search(raw)) is not None:
         raise InvalidRequest(f"invalid percent-escape at byte {bad.start()} of a name or parameter")

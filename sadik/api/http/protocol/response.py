@@ -29,8 +29,7 @@ class Response:
 
     def head(self, method: str, version: HttpVersion, wall_ms: int) -> tuple[str, CIMultiDict[str]]:
         """Return the status line and all headers, for a request with this method and version."""
-        headers = CIMultiDict(self.headers)
-        headers.extend(_general_headers(wall_ms // 1000))
+        headers = CIMultiDict(self.headers | _general_headers(wall_ms // 1000))
         if self.body or not (self.status in (204, 304) or method == "HEAD"):
             headers["Content-Length"] = str(len(self.body))
         if version == HttpVersion11:
@@ -43,6 +42,6 @@ class Response:
 
 
 @lru_cache(maxsize=1)
-def _general_headers(wall_s: int) -> CIMultiDict[str]:
+def _general_headers(wall_s: int) -> dict[str, str]:
     date = formatdate(wall_s, usegmt=True)
-    return CIMultiDict({"Server": "sadik", "Date": date, "X-Content-Type-Options": "nosniff"})
+    return {"Server": "sadik", "Date": date, "X-Content-Type-Options": "nosniff"}
