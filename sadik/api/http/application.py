@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections.abc import Awaitable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from aiohttp import HttpVersion10, HttpVersion11, web
@@ -25,7 +26,7 @@ from sadik.api.http.protocol import preconditions, problems
 from sadik.api.http.protocol.connection import HttpConnection
 from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.protocol.response import Response
-from sadik.api.http.protocol.transfers import ByteBudget, Reservation, read_body, send
+from sadik.api.http.protocol.transfers import ByteBudget, Reservation, drain, read_body, send
 from sadik.api.http.routes.endpoint import Endpoint, Request
 from sadik.api.http.routes.node_routes import is_browser
 from sadik.api.http.routes.services import Services
@@ -77,41 +78,43 @@ class Application:
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request. Every error becomes a problem response. Called by aiohttp."""
-        connection = cast(HttpConnection, request.protocol)
+        connection: HttpConnection = request.protocol  # type: ignore[assignment]
         connection.on_request_start()
-        started_ns = self._clock.monotonic_ns()
+        method, started_ns, reservation = request.method, self._clock.monotonic_ns(), Reservation(self.budget)
         route: Route | None = None
         try:
-            with Reservation(self.budget) as reservation:
-                try:
-                    _check_framing(request)
-                    target = resolve(request.raw_path.encode(errors="surrogateescape"))
-                    route = target.route
-                    is_write = request.method not in ("GET", "HEAD")
-                    is_cancellable = route.policy.serves_keys and (is_write or route is not Route.KEYS)
-                    await connection.admit(is_write=is_write, is_cancellable=is_cancellable)
+            try:
+                _check_framing(request)
+                target = resolve(request.raw_path.encode("utf-8", "surrogateescape"))
+                route, is_write = target.route, method not in ("GET", "HEAD")
+                serves_keys = route.policy.serves_keys
+                is_cancellable = serves_keys and (is_write or route is not Route.KEYS)
+                await connection.admit(is_write=is_write, is_cancellable=is_cancellable)
+                user = OPERATOR
+                if self._logins.is_required or target.bucket.startswith(SPARE_PREFIX):
                     user = await self._authorize(request, target)
-                    self._check_request(request, target)
-                    self._charge_quota(request, target, user)
-                    response = await self._answer(request, target, reservation, user)
-                    large = request.method == "GET" and route.policy.serves_keys
-                    if large and not reservation.take(len(response.body)):
-                        raise problems.busy("too many request and response bodies in flight; try again")
-                except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
-                    problem = problems.handle_error(error, request.method)
-                    self._instruments.count_problem(problem, route, request.method)
-                    response = problems.render(problem)
-                # A client that got no "100 Continue" may or may not send its body, so no request can follow.
-                if not request.keep_alive or ("Expect" in request.headers and request.can_read_body):
-                    response.close = True
-                seconds = (self._clock.monotonic_ns() - started_ns) / 1e9
-                self._instruments.count(route, request.method, response, seconds)
-                if not await send(request, response, self._clock.wall_ms(), self._limits):
-                    self._instruments.cut_off.add()
-                    return _CLOSE
+                self._check_request(request, target)
+                self._charge_quota(request, target, user)
+                response = await self._answer(request, target, reservation, user)
+                if serves_keys and method == "GET" and not reservation.take(len(response.body)):
+                    raise problems.busy("too many request and response bodies in flight; try again")
+            except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
+                problem = problems.handle_error(error, method)
+                self._instruments.count_problem(problem, route, method)
+                response = problems.render(problem)
+            # A client that got no "100 Continue" may or may not send its body, so no request can follow.
+            if not request.keep_alive or ("Expect" in request.headers and request.can_read_body):
+                response.close = True
+            self._instruments.count(route, method, response, (self._clock.monotonic_ns() - started_ns) / 1e9)
+            is_sent = send(request, response, self._clock.wall_ms())
+            if is_sent and connection.writing_paused:
+                is_sent = await drain(request, len(response.body), self._limits)
+            if not is_sent:
+                self._instruments.cut_off.add()
+            return _KEEP_ALIVE if is_sent and not response.close else _CLOSE
         finally:
+            reservation.release()
             connection.on_request_end()
-        return _CLOSE if response.close else _KEEP_ALIVE
 
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
         """Authenticate and authorize a request, and return its user. Raises ``ProblemError`` (401, 403)."""
@@ -159,8 +162,8 @@ class Application:
 
     def _check_request(self, request: web.BaseRequest, target: Target) -> None:
         """Raise an error if the method or the parameters are wrong, or if the node is not ready."""
-        route = target.route
-        if request.method not in route.methods:
+        route, method = target.route, request.method
+        if method not in route.methods:
             allowed = ", ".join(route.methods)
             detail = f"{route.template} allows only the methods {allowed}"
             raise ProblemError(405, "METHOD", detail, headers={"Allow": allowed}, close=request.can_read_body)
@@ -169,7 +172,7 @@ class Application:
             self._was_ready = self.services.node.readiness.was_ready()
             if not self._was_ready:
                 raise problems.loading()
-        if request.method not in ("GET", "HEAD"):
+        if method not in ("GET", "HEAD"):
             is_value = route is Route.VALUE
             is_strong = is_value and self.services.node.buckets.is_strong(target.bucket)
             preconditions.check_write(request, is_value=is_value, is_strong=is_strong)
@@ -200,18 +203,21 @@ class Application:
         quotas = self.services.quotas
         return None if quotas is None else quotas.allowance(user.name, bucket)
 
-    async def _answer(
+    def _answer(
         self, http: web.BaseRequest, target: Target, reservation: Reservation, user: User
-    ) -> Response:
+    ) -> Awaitable[Response]:
         """Run the endpoint's handler, and write administrative changes to the audit log."""
-        route, bucket, key, query = target
+        route, bucket, key, query = target.route, target.bucket, target.key, target.query
         endpoint, read = route.endpoints[http.method], partial(self._read_body, http, reservation)
         request = Request(http, self.services, user, route.template, bucket, key, query, endpoint.takes, read)
         # A restore is left out, because it takes one request for each packet of keys.
         if endpoint.method == "GET" or endpoint.permission.level < Level.ADMIN or route is Route.RESTORE:
-            return await self._run_handler(endpoint, request)
-        change = f"{http.method} {http.raw_path}"
-        with audited(user.name, client_address(http), change, partial(_audited_arguments, request)):
+            return self._run_handler(endpoint, request)
+        return self._run_audited(endpoint, request)
+
+    async def _run_audited(self, endpoint: Endpoint[Any, Any], request: Request[Any]) -> Response:
+        http, arguments = request.http, partial(_audited_arguments, request)
+        with audited(request.user.name, client_address(http), f"{http.method} {http.raw_path}", arguments):
             return await self._run_handler(endpoint, request)
 
     async def _run_handler(self, endpoint: Endpoint[Any, Any], request: Request[Any]) -> Response:
@@ -263,10 +269,11 @@ def _check_framing(request: web.BaseRequest) -> None:
         # aiohttp answers in the request's version, which it reads from here: the refusal must be HTTP/1.1.
         request._version = HttpVersion11
         raise ProblemError(505, "ERR", "this server supports only HTTP/1.0 and HTTP/1.1", close=True)
-    coding = request.headers.get("Transfer-Encoding")
-    if coding is not None and coding.strip().lower() != "chunked":
+    if "Transfer-Encoding" not in request.headers:
+        return
+    if request.headers["Transfer-Encoding"].strip().lower() != "chunked":
         raise ProblemError(501, "ENCODING", "the only supported Transfer-Encoding is chunked", close=True)
-    if coding is not None and request._version == HttpVersion10:
+    if request._version == HttpVersion10:
         raise ProblemError(
             400, "ERR", "HTTP/1.0 does not support Transfer-Encoding: use Content-Length", close=True
         )

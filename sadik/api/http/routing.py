@@ -9,7 +9,9 @@ nothing is normalised.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from sadik.api.http.endpoints import Route
 from sadik.api.http.protocol.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
@@ -18,7 +20,7 @@ from sadik.api.http.protocol.problems import ProblemError
 from sadik.errors import InvalidRequest
 
 
-class Target(NamedTuple):
+class Target(msgspec.Struct, frozen=True):
     """A resolved request target.
 
     ``bucket`` and ``key`` are empty if the route has none. For a file of the dashboard, ``key`` is the file's

@@ -127,7 +127,7 @@ class Session:
     @classmethod
     def of_http(cls, bucket: bytes) -> Session:
         """Create the session for an HTTP request, whose permissions have already been checked."""
-        return cls(0, "an HTTP client", "an HTTP client", 0, True, protocol=3, bucket=bucket)
+        return cls(0, "an HTTP client", "an HTTP client", 0, True, OPERATOR, 3, bucket)
 
     def for_parts(self, protocol: int = 3) -> Session:
         """Copy the session for subcommands, because the client's later commands may have begun a MULTI."""

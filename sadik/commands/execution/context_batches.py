@@ -3,6 +3,8 @@
 The RESP parser batches the simple forms itself. ``Executor.flush`` passes in the rest: requests with options,
 and requests from HTTP. If the batch cannot complete an operation, the command's handler runs instead, as
 elsewhere on the fast path.
+
+This module is compiled (``context_batches.pxd``).
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ class ContextBatches:
         if (
             needs_handlers
             or node.buckets.is_strong(pipeline.bucket)
-            or not all(job.operation for job in jobs)
+            or None in [job.operation for job in jobs]
         ):
             for job in jobs:
                 job.operation = None
@@ -64,7 +66,8 @@ class ContextBatches:
 
     def _submit_some(self, bucket: bytes, options: RequestOptions | None, runs: list[Run]) -> int:
         """Submit one batch of about ``_BATCH_BYTES`` at most. Returns how many of ``runs`` it contains."""
-        batches, batch, stops = self._server.node.batches, columns.Batch(), list[int]()
+        batches, batch = self._server.node.batches, columns.Batch()
+        stops: list[int] = []
         deadline_ns, ttl_ms = 0, (options or DEFAULT).ttl_ms or -1
         while len(stops) < len(runs) and batch.used < _BATCH_BYTES:
             pipeline, jobs = runs[len(stops)]

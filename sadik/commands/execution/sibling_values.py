@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, TypeVar, cast
 
+import msgspec
+
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
 from sadik.commands.core.call import Call
@@ -35,7 +37,7 @@ from sadik.node.quorums.options import DEFAULT, RequestOptions
 T = TypeVar("T")
 
 
-class ReadOutcome(NamedTuple):
+class ReadOutcome(msgspec.Struct, frozen=True):
     """Live siblings, newest first, and the context a following write hands back.
 
     ``context`` is text-safe bytes, and is ``b""`` only if nothing is known of the key. A deleted or flushed

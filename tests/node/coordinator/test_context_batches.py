@@ -15,13 +15,15 @@ from unittest.mock import Mock
 import pytest
 
 from sadik.causality.context import decode_hint
+from sadik.commands.core.job import Job, Pipeline, ReplyBudget
+from sadik.commands.core.session import Session
 from sadik.commands.execution.context_batches import ContextBatches
 from sadik.errors import SadikError
 from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.context_routing import node_hint
-from sadik.node.quorums.options import DEFAULT, RequestOptions
+from sadik.node.quorums.options import RequestOptions
 from tests.commands.nodes import OK, Error, done, serving
 from tests.network import in_virtual_time
 
@@ -90,7 +92,8 @@ class Client:
                 values, context = await node.get(key, bucket=bucket, **options)
                 return context.decode(), [value.decode() for value in values], None
             if request.context is None:
-                siblings, context, _ = await self._http.read(bucket, key, RequestOptions(**options))
+                outcome = await self._http.read(bucket, key, RequestOptions(**options))
+                siblings, context = outcome.siblings, outcome.context
                 return self._found(
                     context.decode(), [(s.payload.decode(), s.expires_at_ms) for s in siblings]
                 )
@@ -317,11 +320,12 @@ async def test_gets_and_puts_with_options_have_their_events_and_invalidations(si
 
 
 def stage_of(*, deadline_ns=0, is_ordered=False, from_node=False, tracker=None):
-    session = Mock(from_node=from_node, tracker=tracker)
-    pipeline = Mock(session=session, bucket=b"0", open=0, is_ordered=is_ordered, deadline_ns=deadline_ns)
-    return pipeline, {
-        None: [Mock(keys=[b"key"], options=DEFAULT, operation=(columns.CONTEXT_GET, b"", None))]
-    }
+    session, job = Session.of_http(b"0"), Job(None, [], [b"key"])
+    session.from_node, session.tracker = from_node, tracker
+    job.operation = columns.CONTEXT_GET, b"", None
+    pipeline = Pipeline(session, ReplyBudget(0, None), id, 0)
+    pipeline.is_ordered, pipeline.deadline_ns = is_ordered, deadline_ns
+    return pipeline, {None: [job]}
 
 
 def idle_server():

@@ -15,7 +15,7 @@ from sadik.errors import ConditionFailed, InvalidRequest
 from sadik.features.transactions.conditions import ANY, Condition
 
 _TAG_HEADERS: Final = ("If-Match", "If-None-Match")
-_TIME_HEADERS: Final = ("If-Modified-Since", "If-Unmodified-Since")
+_HEADERS: Final = (*_TAG_HEADERS, "If-Modified-Since", "If-Unmodified-Since")
 _TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 _VERSION_TAG: Final = re.compile(r'"([0-9a-f]{32})(?:-json)?"')
 
@@ -54,8 +54,9 @@ def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
 
 def check_write(request: web.BaseRequest, *, is_value: bool, is_strong: bool) -> None:
     """Raise ``InvalidRequest`` if a write has a precondition that cannot be guaranteed."""
-    for name in (*_TAG_HEADERS, *_TIME_HEADERS):
-        if name not in request.headers or (is_strong and name in _TAG_HEADERS):
+    headers = request.headers
+    for name in _HEADERS:
+        if name not in headers or (is_strong and name in _TAG_HEADERS):
             continue
         instead = f"; send {CONTEXT_HEADER} instead" if is_value else ""
         if is_strong:

@@ -6,20 +6,23 @@ which take CPU time in each request.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 
-from aiohttp import HttpVersion, HttpVersion11
-from multidict import CIMultiDict
+import msgspec
+from aiohttp import HttpVersion, HttpVersion10, HttpVersion11
 
 _STATUS_TEXTS: Final = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
+_VERSIONS: Final = {
+    HttpVersion10: ("HTTP/1.0", "Connection: keep-alive\r\n", ""),
+    HttpVersion11: ("HTTP/1.1", "", "Connection: close\r\n"),
+}
+"""Each version's name, and its headers for a connection that is kept, and for one that is closed."""
 
 
-@dataclass(slots=True)
-class Response:
+class Response(msgspec.Struct):
     """A whole response. With ``close``, the connection is closed after it."""
 
     status: int
@@ -27,21 +30,19 @@ class Response:
     body: bytes = b""
     close: bool = False
 
-    def head(self, method: str, version: HttpVersion, wall_ms: int) -> tuple[str, CIMultiDict[str]]:
-        """Return the status line and all headers, for a request with this method and version."""
-        headers = CIMultiDict(self.headers | _general_headers(wall_ms // 1000))
+    def encode_head(self, method: str, version: HttpVersion, wall_ms: int) -> bytes:
+        """Encode the status line and all headers. Raises ``ValueError`` for a line break in a header."""
+        fields = "".join([f"{name}: {text}\r\n" for name, text in self.headers.items()])
+        if not fields.count("\n") == fields.count("\r") == len(self.headers):
+            raise ValueError("a response header contains a line break")
+        fields += _general_fields(wall_ms // 1000)
         if self.body or not (self.status in (204, 304) or method == "HEAD"):
-            headers["Content-Length"] = str(len(self.body))
-        if version == HttpVersion11:
-            if self.close:
-                headers["Connection"] = "close"
-            return f"HTTP/1.1 {_STATUS_TEXTS[self.status]}", headers
-        if not self.close:
-            headers["Connection"] = "keep-alive"
-        return f"HTTP/1.0 {_STATUS_TEXTS[self.status]}", headers
+            fields += f"Content-Length: {len(self.body)}\r\n"
+        protocol, when_kept, when_closed = _VERSIONS[version]
+        connection = when_closed if self.close else when_kept
+        return f"{protocol} {_STATUS_TEXTS[self.status]}\r\n{fields}{connection}\r\n".encode()
 
 
 @lru_cache(maxsize=1)
-def _general_headers(wall_s: int) -> dict[str, str]:
-    date = formatdate(wall_s, usegmt=True)
-    return {"Server": "sadik", "Date": date, "X-Content-Type-Options": "nosniff"}
+def _general_fields(wall_s: int) -> str:
+    return f"Server: sadik\r\nDate: {formatdate(wall_s, usegmt=True)}\r\nX-Content-Type-Options: nosniff\r\n"

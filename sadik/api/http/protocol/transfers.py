@@ -8,11 +8,9 @@ nothing. Many concurrent large bodies are refused with 503 before they exhaust t
 from __future__ import annotations
 
 import asyncio
-from types import TracebackType
-from typing import Final, cast
+from typing import Final
 
 from aiohttp import HttpVersion11, web
-from aiohttp.http import StreamWriter
 
 from sadik.api.http.protocol.digests import check_digests
 from sadik.api.http.protocol.limits import HttpLimits
@@ -21,6 +19,8 @@ from sadik.api.http.protocol.response import Response
 from sadik.errors import LimitReached
 
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_COPIED_BYTES_MAX: Final = 64 << 10
+"""A body up to this size is joined with its head, because the copy costs less than a second system call."""
 
 
 class ByteBudget:
@@ -32,7 +32,7 @@ class ByteBudget:
 
 
 class Reservation:
-    """One request's share of the budget, which is released at the end of its ``with`` block."""
+    """One request's share of the budget."""
 
     __slots__ = ("_budget", "_taken")
 
@@ -52,12 +52,7 @@ class Reservation:
         self._taken += count
         return True
 
-    def __enter__(self) -> Reservation:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def release(self) -> None:
         self._budget.used -= self._taken
         self._taken = 0
 
@@ -73,18 +68,21 @@ async def read_body(
             expectation, and 503 if there is no memory for it now. The connection closes.
         InvalidRequest: A broken digest.
     """
-    encodings = ",".join(request.headers.getall("Content-Encoding", ())).lower()
-    if encodings and any(encoding.strip() not in ("identity", "") for encoding in encodings.split(",")):
+    headers = request.headers
+    if "Content-Encoding" in headers and any(
+        encoding.strip().lower() not in ("identity", "")
+        for encoding in ",".join(headers.getall("Content-Encoding")).split(",")
+    ):
         detail = "Content-Encoding is not supported: send the body uncompressed"
         raise ProblemError(415, "ENCODING", detail, headers={"Accept-Encoding": "identity"}, close=True)
-    if "Content-Range" in request.headers:
+    if "Content-Range" in headers:
         raise ProblemError(
             400, "ERR", "partial writes (Content-Range) are not supported: send the whole body", close=True
         )
     announced = request.content_length
     if announced is not None and announced > bytes_max:
         raise _too_large(bytes_max)
-    if "Expect" in request.headers:
+    if "Expect" in headers:
         await _confirm_expectation(request)
     content, received, deadline = request.content, 0, 0.0
     chunks: list[bytes] = []
@@ -108,33 +106,43 @@ async def read_body(
         detail = f"the request body is truncated or incorrectly framed: {error}"
         raise ProblemError(400, "ERR", detail, close=True) from None
     body = b"".join(chunks)
-    check_digests(request.headers, body)
+    check_digests(headers, body)
     return body
 
 
-async def send(request: web.BaseRequest, response: Response, wall_ms: int, limits: HttpLimits) -> bool:
-    """Send an answer and wait until the operating system has taken all but a little of it.
+def send(request: web.BaseRequest, response: Response, wall_ms: int) -> bool:
+    """Pass a response to the transport. Returns False if the client has gone away."""
+    method, content, transport = request.method, request.content, request.protocol.transport
+    if transport is None or transport.is_closing():
+        return False
+    head = response.encode_head(method, request.version, wall_ms)
+    body = b"" if method == "HEAD" else response.body
+    if len(body) <= _COPIED_BYTES_MAX:
+        transport.write(head + body)
+    else:
+        transport.write(head)
+        transport.write(body)
+    # aiohttp keeps a connection's last request until the next one, so release a body that was not read.
+    if not content.at_eof() and content.is_eof() and content.exception() is None:
+        content.read_nowait()
+    return True
+
+
+async def drain(request: web.BaseRequest, size: int, limits: HttpLimits) -> bool:
+    """Wait until the operating system has taken all but a little of a response of ``size`` bytes.
 
     Returns:
         False when the client went away, or did not read at ``transfer_bytes_s_min`` and was cut off.
     """
-    writer, body = cast("StreamWriter", request.writer), b"" if request.method == "HEAD" else response.body
     try:
-        # The writer refuses control characters in headers, and sends the head together with the body.
-        await writer.write_headers(*response.head(request.method, request.version, wall_ms))
-        await writer.write(body, drain=False)
-        if request.protocol.writing_paused:
-            async with asyncio.timeout(limits.request_timeout_s + len(body) / limits.transfer_bytes_s_min):
-                await writer.drain()
+        async with asyncio.timeout(limits.request_timeout_s + size / limits.transfer_bytes_s_min):
+            await request.writer.drain()
     except TimeoutError:
         if (transport := request.transport) is not None:
             transport.abort()
         return False
     except ConnectionError:
         return False
-    # aiohttp keeps a connection's last request until the next one, so release a body that was not read.
-    if request.can_read_body and request.content.is_eof() and request.content.exception() is None:
-        request.content.read_nowait()
     return True
 
 

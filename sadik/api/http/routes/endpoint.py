@@ -75,8 +75,7 @@ class RequestBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """A posted document; unknown members are refused, because they would be ignored otherwise."""
 
 
-@dataclass(slots=True)
-class Request(Generic[_BodyT]):
+class Request(msgspec.Struct, Generic[_BodyT]):
     """An authorized request, as its handler gets it. The type argument is the type of its JSON body.
 
     Attributes:

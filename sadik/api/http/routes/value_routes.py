@@ -35,7 +35,7 @@ _TRUE: Final = ("", "1", "true")
 _METADATA_PREFIX: Final = bodies.METADATA_PREFIX.lower()
 
 
-async def read(request: Request[None]) -> Response:
+def read(request: Request[None]) -> Awaitable[Response]:
     """Read a key.
 
     Returns 200 with a single value as it was written, or 300 with the siblings as ``multipart/mixed``, newest
@@ -43,10 +43,10 @@ async def read(request: Request[None]) -> Response:
     context of its tombstone if it has one. With ``explain=1``, the response lists the key's replicas and
     their versions.
     """
-    return await _serve(request, _read)
+    return _serve(request, _read)
 
 
-async def write(request: Request[None]) -> Response:
+def write(request: Request[None]) -> Awaitable[Response]:
     """Write a key.
 
     Replaces the values that the context in ``X-Sadik-Context`` covers. Without a context, the value becomes a
@@ -55,16 +55,16 @@ async def write(request: Request[None]) -> Response:
     ``Repr-Digest``, ``Digest`` or ``Content-MD5`` is refused. A strongly consistent bucket has no siblings,
     and takes ``If-Match`` and ``If-None-Match``.
     """
-    return await _serve(request, _change)
+    return _serve(request, _change)
 
 
-async def delete(request: Request[None]) -> Response:
+def delete(request: Request[None]) -> Awaitable[Response]:
     """Delete a key.
 
     Deletes the values that the context covers. Without a context, the tombstone is concurrent with the
     existing values, which remain. In a strongly consistent bucket, a delete needs no context.
     """
-    return await _serve(request, _change)
+    return _serve(request, _change)
 
 
 async def _serve(
@@ -124,16 +124,16 @@ async def _change(request: Request[None]) -> Response:
     explain, options = _parse_query(request.query)
     if explain:
         raise InvalidRequest("explain is allowed only with GET")
-    values, address = request.services.values, (request.bucket, request.key)
+    values, bucket, key = request.services.values, request.bucket, request.key
     context, condition = _context(request.http), preconditions.condition_of(request.http)
     if request.http.method == "PUT":
         metadata = _metadata(request.http)
         payload = await request.read_body(request.services.limits.value_bytes_max)
         written = await values.write(
-            *address, payload, context=context, metadata=metadata, options=options, condition=condition
+            bucket, key, payload, context=context, metadata=metadata, options=options, condition=condition
         )
     else:
-        written = await values.delete(*address, context=context, options=options, condition=condition)
+        written = await values.delete(bucket, key, context=context, options=options, condition=condition)
     response = Response(204, {})
     if written.context:
         response.headers[bodies.CONTEXT_HEADER] = written.context.decode("ascii")
@@ -153,11 +153,11 @@ def _represent(siblings: list[versions.Value], context: bytes, form: str) -> tup
 
 
 def _context(request: web.BaseRequest) -> bytes | None:
-    values = request.headers.getall(bodies.CONTEXT_HEADER, [])
+    if bodies.CONTEXT_HEADER not in request.headers:
+        return None
+    values = request.headers.getall(bodies.CONTEXT_HEADER)
     if len(values) > 1:
         raise InvalidRequest(f"{bodies.CONTEXT_HEADER} is given twice")
-    if not values:
-        return None
     if not values[0].isascii():
         raise InvalidContext("the context is not ASCII; send it exactly as a response returned it")
     return values[0].encode("ascii")

@@ -247,9 +247,10 @@ def test_request_bodies_in_flight_share_one_memory_budget() -> None:
 def test_sole_holder_may_exceed_the_budget() -> None:
     """A single value larger than the budget blocks other requests, but can be transferred."""
     budget = ByteBudget(10)
-    with Reservation(budget) as first, Reservation(budget) as second:
-        assert first.take(8)
-        assert first.take(50)
-        assert not second.take(1)
-        assert budget.used == 58
+    first, second = Reservation(budget), Reservation(budget)
+    assert first.take(8)
+    assert first.take(50)
+    assert not second.take(1)
+    assert budget.used == 58
+    first.release()
     assert budget.used == 0

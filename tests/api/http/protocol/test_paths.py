@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from sadik.api.http.endpoints import Route
 from sadik.api.http.protocol.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from sadik.api.http.protocol.paths import escape, parse_query, unescape
 from sadik.api.http.protocol.problems import ProblemError
-from sadik.api.http.routing import resolve
+from sadik.api.http.routing import Target, resolve
 from sadik.errors import InvalidRequest
 
 buckets = st.binary(min_size=1, max_size=BUCKET_BYTES_MAX)
@@ -32,7 +33,7 @@ def test_escape_yields_one_path_segment_and_round_trips(name: bytes) -> None:
 def test_every_bucket_and_key_has_a_path(bucket: bytes, key: bytes) -> None:
     """Names are any bytes: NUL, slashes, percent signs and broken UTF-8 among them."""
     target = resolve(f"/v1/kv/{escape(bucket)}/{escape(key)}?r=1".encode())
-    assert target == (Route.VALUE, bucket, key, b"r=1")
+    assert target == Target(Route.VALUE, bucket, key, b"r=1")
     every_byte_escaped = "".join(f"%{byte:02x}" for byte in key)
     assert resolve(f"/v1/kv/{escape(bucket)}/{every_byte_escaped}".encode()).key == key
 
@@ -54,14 +55,14 @@ def test_every_bucket_and_key_has_a_path(bucket: bytes, key: bytes) -> None:
 )
 def test_keys_are_decoded_once_and_never_normalised(target: bytes, key: bytes) -> None:
     """Decoding twice, or resolving dot segments, would merge distinct keys."""
-    assert resolve(target)[:3] == (Route.VALUE, b"b", key)
+    assert astuple(resolve(target))[:3] == (Route.VALUE, b"b", key)
 
 
 @pytest.mark.parametrize("route", [route for route in Route if "{" not in route.template])
 @pytest.mark.parametrize("prefix", [b"", b"http://127.0.0.1:7380", b"HTTPS://node"])
 def test_fixed_routes_are_found_in_origin_and_absolute_form(route: Route, prefix: bytes) -> None:
     """Proxies may send the absolute form; servers must accept it."""
-    assert resolve(prefix + route.template.encode() + b"?a=b") == (route, b"", b"", b"a=b")
+    assert resolve(prefix + route.template.encode() + b"?a=b") == Target(route, b"", b"", b"a=b")
 
 
 def test_absolute_form_without_a_path_is_the_index() -> None:
