@@ -63,40 +63,68 @@ cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t cleared_at):
     return text
 
 
+cdef inline Py_ssize_t first_entry(const uint8_t* raw) noexcept:
+    return BODY + 2 + 8 * (raw[BODY + 1] & 1) + 4 * (raw[BODY + 1] & 2)
+
+
+cdef inline uint64_t cleared_at_in(const uint8_t* raw) noexcept:
+    return load64(raw + first_entry(raw) - 8) if raw[BODY + 1] & 2 else 0
+
+
+# Decodes the base64 into a buffer. Returns the offset of the MAC, or 0 if the context is malformed.
 @cython.overflowcheck(False)
-cpdef tuple decode(bytes text, bytes digest, bytes key):
-    cdef uint8_t raw[BUFFER_BYTES]
-    cdef uint32_t mac[8]
+cdef Py_ssize_t unpack(bytes text, uint8_t* raw) except -1:
     cdef uint32_t bits = 0, count = 0
-    cdef uint8_t letter, flags
+    cdef uint8_t letter
     cdef Py_ssize_t at, first, end = BODY
-    cdef list entries = []
-    if not 24 <= len(text) <= TEXT_BYTES_MAX or len(digest) != 16 or len(key) != 32:
-        return None
+    if not 24 <= len(text) <= TEXT_BYTES_MAX:
+        return 0
     for letter in text:
         if sextets[letter] > 63:
-            return None
+            return 0
         bits, count = bits << 6 | sextets[letter], count + 6
         if count >= 8:
             count -= 8
             raw[end] = <uint8_t>(bits >> count)
             end += 1
-    end, flags = end - MAC_BYTES, raw[BODY + 1]
-    first = BODY + 2 + 8 * (flags & 1) + 4 * (flags & 2)
-    if count == 6 or bits & ((1 << count) - 1) or raw[BODY] != 1 or flags > 3:
-        return None
+    end, first = end - MAC_BYTES, first_entry(raw)
+    if count == 6 or bits & ((1 << count) - 1) or raw[BODY] != 1 or raw[BODY + 1] > 3:
+        return 0
     if not 0 <= end - first <= 16 * LIMIT_ENTRIES or (end - first) % 16:
-        return None
-    cdef uint64_t cleared_at = load64(raw + first - 8) if flags & 2 else 0
-    memcpy(raw, <const char*>digest, BODY)
-    b3_keyed(key, raw, end, mac)
-    if memcmp(raw + end, mac, MAC_BYTES) or (not cleared_at and (flags & 2 or first == end)):
-        return None
+        return 0
+    if not cleared_at_in(raw) and (raw[BODY + 1] & 2 or first == end):
+        return 0
     for at in range(first, end, 16):
         if not load64(raw + at + 8) or (at > first and load64(raw + at) <= load64(raw + at - 16)):
-            return None
+            return 0
+    return end
+
+
+cpdef tuple decode(bytes text, bytes digest, bytes key):
+    cdef uint8_t raw[BUFFER_BYTES]
+    cdef uint32_t mac[8]
+    cdef Py_ssize_t at, end = unpack(text, raw)
+    cdef list entries = []
+    if not end or len(digest) != 16 or len(key) != 32:
+        return None
+    memcpy(raw, <const char*>digest, BODY)
+    b3_keyed(key, raw, end, mac)
+    if memcmp(raw + end, mac, MAC_BYTES):
+        return None
+    for at in range(first_entry(raw), end, 16):
         entries.append((load64(raw + at), load64(raw + at + 8)))
-    return entries, cleared_at
+    return entries, cleared_at_in(raw)
+
+
+cpdef tuple peek(bytes text):
+    cdef uint8_t raw[BUFFER_BYTES]
+    cdef Py_ssize_t at, end = unpack(text, raw)
+    cdef dict clock = {}
+    if not end:
+        return None
+    for at in range(first_entry(raw), end, 16):
+        clock[load64(raw + at)] = load64(raw + at + 8)
+    return clock, cleared_at_in(raw), load64(raw + BODY + 2) if raw[BODY + 1] & 1 else None
 
 
 cpdef tuple decode_put(bytes payload):

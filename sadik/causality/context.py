@@ -34,25 +34,22 @@ from __future__ import annotations
 import binascii
 import struct
 from operator import itemgetter
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NoReturn
 
 from blake3 import blake3
 
 from sadik.arguments import several
 from sadik.causality.vclock import VectorClock, clock_of_entries
-from sadik.errors import InvalidContext, InvalidRequest
+from sadik.errors import InvalidContext
 from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import contexts, versions
 
 VERSION: Final = 1
-FLAG_HINT: Final = 1
-FLAG_CLEARED_AT: Final = 2
 MAC_BYTES: Final = 8
 KEY_BYTES: Final = 32
 HEADER_BYTES: Final = 2
 NUMBER_BYTES: Final = 8
 """The size of the hint, and of ``cleared_at``."""
-_NUMBER: Final = struct.Struct("<Q")
 ENTRY: Final = struct.Struct("<QQ")
 ENTRIES_MAX: Final = 64
 """The maximum number of entries. It equals ``versions.ENTRIES_MAX``, the limit for clients' writes."""
@@ -75,19 +72,6 @@ def is_flush(cleared_at: int) -> bool:
 def context_key(cluster_id: str) -> bytes:
     """The 32-byte key of a cluster's contexts."""
     return blake3(cluster_id.encode(), derive_key_context=KEY_PURPOSE).digest()
-
-
-class Form(NamedTuple):
-    """The decoded header of a context.
-
-    Attributes:
-        hint, cleared_at: None and 0 if the context lacks them.
-        first: The offset of the first entry.
-    """
-
-    hint: int | None
-    cleared_at: int
-    first: int
 
 
 def encode_context(
@@ -139,7 +123,7 @@ def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[
         return [], 0
     if len(context) > TEXT_BYTES_MAX:
         raise InvalidContext(f"the context is longer than {TEXT_BYTES_MAX} bytes")
-    text = context.encode("ascii", "replace") if isinstance(context, str) else bytes(context)
+    text = _as_ascii(context)
     return contexts.decode(text, bytes(digest), bytes(key)) or _refuse(text, digest, key)
 
 
@@ -156,11 +140,9 @@ def _refuse(text: bytes, digest: bytes, key: bytes) -> NoReturn:
     body, check = raw[:-MAC_BYTES], raw[-MAC_BYTES:]
     if check != mac(body, digest, key):
         raise InvalidContext("the context is damaged, or was made for another key or cluster")
-    form = form_of(body)
-    if form is None or not (form.cleared_at or len(body) > form.first):
-        raise InvalidContext("the context has a format that this node does not support")
     raise InvalidContext(
-        "invalid vector clock in the context: expected at most 64 sorted actors with positive timestamps"
+        "the context has an unsupported format, or its clock is not 1 to 64 sorted actors with positive "
+        "timestamps"
     )
 
 
@@ -176,27 +158,9 @@ def context_clock(context: str | bytes) -> VectorClock:
         raise InvalidContext(f"a context must be bytes or text, not {type(context).__name__}")
     if not context:
         return VectorClock()
-    body = from_text(context)[:-MAC_BYTES] if len(context) <= TEXT_BYTES_MAX else b""
-    form = form_of(body) if len(body) > HEADER_BYTES else None
-    if form is None:
+    if (fields := contexts.peek(_as_ascii(context))) is None:
         raise InvalidContext("the context is damaged, or of a newer format")
-    try:
-        return clock_of_entries(ENTRY.iter_unpack(body[form.first :]))
-    except InvalidRequest as error:
-        raise InvalidContext(f"the context is damaged: {error}") from None
-
-
-def form_of(body: bytes) -> Form | None:
-    """Decode the header of a context without its MAC. Returns None for an unknown format."""
-    flags = body[1]
-    first = HEADER_BYTES + NUMBER_BYTES * flags.bit_count()
-    if body[0] != VERSION or flags & ~(FLAG_HINT | FLAG_CLEARED_AT) or len(body) < first:
-        return None
-    hint = _NUMBER.unpack_from(body, HEADER_BYTES)[0] if flags & FLAG_HINT else None
-    cleared_at = _NUMBER.unpack_from(body, first - NUMBER_BYTES)[0] if flags & FLAG_CLEARED_AT else 0
-    if (len(body) - first) % ENTRY.size or (flags & FLAG_CLEARED_AT and not cleared_at):
-        return None
-    return Form(hint, cleared_at, first)
+    return clock_of_entries(fields[0].items())
 
 
 def decode_hint(context: str | bytes) -> int | None:
@@ -204,22 +168,18 @@ def decode_hint(context: str | bytes) -> int | None:
 
     The hint is only a preference, so the MAC is not checked.
     """
-    form = _form_in(context)
-    return None if form is None else form.hint
+    fields = contexts.peek(_as_ascii(context))
+    return None if fields is None else fields[2]
 
 
 def decode_cleared_at(context: str | bytes) -> int:
     """The ``cleared_at`` of a context that ``decode_context`` has accepted; 0 if it has none."""
-    form = _form_in(context)
-    return 0 if form is None else form.cleared_at
+    fields = contexts.peek(_as_ascii(context))
+    return 0 if fields is None else fields[1]
 
 
-def _form_in(context: str | bytes) -> Form | None:
-    try:
-        raw = from_text(context[:TEXT_BYTES_MAX])
-    except InvalidContext:
-        return None
-    return form_of(raw[:-MAC_BYTES]) if len(raw) >= HEADER_BYTES + MAC_BYTES else None
+def _as_ascii(context: str | bytes) -> bytes:
+    return context.encode("ascii", "replace") if isinstance(context, str) else bytes(context)
 
 
 def mac(body: bytes, digest: bytes, key: bytes) -> bytes:

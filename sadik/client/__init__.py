@@ -6,8 +6,9 @@
 
 ``docs/python.md`` is the tutorial. The package imports no server code, and loads its names lazily.
 
-A call goes from ``session.py`` (contexts, monotonic reads) or ``types.py`` (counters, collections) through
-``cluster.py`` (routing, retries) and ``pool.py`` to ``connection.py``. ``sync.py`` is the blocking wrapper.
+A call goes from ``session.py`` and ``key_requests.py`` (contexts, monotonic reads) or from ``types.py``
+(counters, collections) through ``cluster.py`` (routing, retries) and ``pool.py`` to ``connection.py``.
+``sync.py`` is the blocking wrapper, and ``blocking_calls.py`` runs its calls.
 """
 
 from __future__ import annotations

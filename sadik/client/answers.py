@@ -1,4 +1,4 @@
-"""The results and errors of the client's calls, and their decoding from the nodes' replies."""
+"""The results and errors of the client's calls, and the error for each error reply of a node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from sadik.errors import (
     InvalidRequest,
     LimitReached,
     Overloaded,
-    ProtocolError,
     QuotaReached,
     SadikError,
     StorageError,
@@ -173,35 +172,3 @@ def failure_of(reply: ErrorReply) -> SadikError:
 def is_refused(reply: ErrorReply) -> bool:
     """Whether the request certainly had no effect, and may succeed later or on another node."""
     return reply.code in _RETRIED_CODES and MAYBE_APPLIED not in reply.text
-
-
-def read_reply(reply: object) -> Reply:
-    """Decode the reply to SADIK.GET.
-
-    Raises:
-        ProtocolError: The reply has another form.
-    """
-    match reply:
-        case [bytes(context), [*values]]:
-            return Reply(tuple(_sibling(value) for value in values), context)
-        case [bytes(context), [*values], bytes() | ErrorReply() | None as resolved]:
-            return Reply(tuple(_sibling(value) for value in values), context, resolved)
-    raise ProtocolError("the node sent an invalid reply to SADIK.GET")
-
-
-def _sibling(value: object) -> Sibling:
-    match value:
-        case [bytes(payload), int(stamp_ms), int(expires_at_ms)]:
-            return Sibling(payload, stamp_ms, None if expires_at_ms < 0 else expires_at_ms)
-    raise ProtocolError("the node sent an invalid reply to SADIK.GET")
-
-
-def write_reply(reply: object) -> bytes | None:
-    """The answer to SADIK.PUT and SADIK.DEL: the new context, or None where siblings remain.
-
-    Raises:
-        ProtocolError: The reply has another form.
-    """
-    if reply is None or isinstance(reply, bytes):
-        return reply
-    raise ProtocolError(f"the node sent an invalid reply to a write; it {MAYBE_APPLIED}")

@@ -23,6 +23,7 @@ from sadik.env.certificates import client_context
 from sadik.env.entropy import Entropy, SystemEntropy
 from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest, ProtocolError
+from sadik.kernels import digest
 from sadik.settings import Address
 
 _BUCKET_BYTES_MAX: Final = 255
@@ -147,8 +148,9 @@ class Client(Session):
         return properties
 
     async def _ask_bucket(self, words: list[bytes], *, writes: bool) -> dict[str, Any]:
-        operation = Operation(self._digest(b""), encode([b"SADIK.BUCKET", *words]), writes=writes)
-        await self._cluster.run([operation], self._cluster.deadline(None))
+        request = encode([b"SADIK.BUCKET", *words])
+        operation = Operation(digest.address_digest(self._bucket, b""), request, writes=writes)
+        await self._cluster.run_one(operation, self._cluster.deadline(None))
         if operation.failure is not None:
             raise copy_error(operation.failure)
         reply = operation.reply

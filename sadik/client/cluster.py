@@ -1,6 +1,6 @@
 """Client-side routing and retries: chooses the node for each request, and handles its failure.
 
-Sessions and handles pass their requests to ``Cluster.run``. The layout, which the nodes compute, lists the
+Sessions and handles pass their requests to ``Cluster``. The layout, which the nodes compute, lists the
 preferred nodes of each partition for this bucket and the client's site (client-driven coordination, Dynamo
 6.4). Among these, a read goes to the fastest, a write to the node that answered the preceding read (Dynamo
 5), and any other request to the first.
@@ -13,6 +13,8 @@ request.
 Reads are retried until the call's deadline. So are writes that certainly were not applied, because nothing
 was sent or the node rejected them. A write that was sent and not answered is never sent twice. It is reported
 as having an unknown outcome, by the deadline at the latest.
+
+This module is compiled (``cluster.pxd``).
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ import logging
 import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from sadik.client.answers import MAYBE_APPLIED, failure_of, is_refused
@@ -31,6 +33,7 @@ from sadik.client.limits import Limits
 from sadik.client.pool import Pool
 from sadik.client.replies import ErrorReply, encode
 from sadik.client.routes import NodeAddress, Routes
+from sadik.client.shared_loop import enter_task
 from sadik.env.backoff import Backoff, jittered_ns
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.names import HostNames
@@ -53,11 +56,8 @@ _INSTANT_TRIES: Final = 3
 """The number of nodes that are tried without a pause. Each further attempt waits first."""
 _REFRESH_PAUSE_S: Final = 0.1
 """The least time between two refreshes of the layout."""
-_UNMEASURED_LATENCY_S: Final = 1e-6
-"""The assumed latency of an unmeasured node. It is above 0, so load still ranks two such nodes."""
 
 
-@dataclass(slots=True)
 class Operation:
     """A request for one key, with the state of its attempts.
 
@@ -76,17 +76,14 @@ class Operation:
         options: The option arguments of a get or put; None for other commands.
     """
 
-    digest: bytes
-    request: bytes
-    writes: bool
-    hint: int | None = None
-    reply: object = None
-    failure: SadikError | None = None
-    tried: list[Address] = field(default_factory=list)
-    key: bytes = b""
-    may_be_stale: bool = False
-    was_stale: bool = False
-    options: Sequence[bytes] | None = None
+    def __init__(self, digest: bytes, request: bytes, writes: bool, key: bytes = b"") -> None:
+        self.digest, self.request, self.writes, self.key = digest, request, writes, key
+        self.hint: int | None = None
+        self.options: Sequence[bytes] | None = None
+        self.may_be_stale = self.was_stale = False
+        self.reply: object = None
+        self.failure: SadikError | None = None
+        self.tried: list[Address] = []
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,78 +258,85 @@ class Cluster:
     def deadline(self, timeout_ms: int | None) -> float:
         """The deadline of a call that begins now, in loop time. None takes the default timeout."""
         length_ms = self.limits.timeout_ms if timeout_ms is None else timeout_ms
-        if not (isinstance(length_ms, int | float) and length_ms >= 1):
+        if not (isinstance(length_ms, (int, float)) and length_ms >= 1):
             raise InvalidRequest(f"timeout_ms must be a positive number of milliseconds, not {length_ms!r}")
         return asyncio.get_running_loop().time() + length_ms / 1000
 
-    async def run(self, operations: Sequence[Operation], until: float) -> None:
-        """Run operations, with retries, until each has a reply or a failure.
+    async def run_one(self, operation: Operation, until: float) -> None:
+        """Run an operation, with retries, until it has a reply or a failure.
 
         Args:
             until: Deadline by the event loop's clock.
         Raises:
             InvalidRequest: The client is not open.
         """
+        self._check_open()
+        await self._ask(self._choose(operation), [operation], until)
+        if operation.failure is not None:
+            await self._retry([operation], until)
+
+    async def run(self, operations: Sequence[Operation], until: float) -> None:
+        """``run_one`` for many operations at once."""
+        self._check_open()
+        await self._attempt(operations, until)
+        await self._retry(operations, until)
+
+    def _check_open(self) -> None:
         if not self.is_open:
             ended = " any more: the event loop that it was opened in has ended" if self._loop else ""
             raise InvalidRequest(f"the client is not open{ended}; use `async with` or call open()")
-        loop = asyncio.get_running_loop()
-        failures = 0
-        left = list(operations)
-        while True:
-            left, wait = await self._attempt(left, until)
-            if not left:
-                return
-            if wait:
-                failures += 1
-                pause_s = self.pause_s(failures)
-                if loop.time() + pause_s >= until:
-                    return
-                await asyncio.sleep(pause_s)
-            elif loop.time() >= until:
-                return
-            if not self.is_open:
-                return
-            self._retries += len(left)
 
-    async def _attempt(self, operations: Sequence[Operation], until: float) -> tuple[list[Operation], bool]:
-        """Send each operation to one node. Returns those to retry, and whether to pause first."""
+    async def _retry(self, operations: Sequence[Operation], until: float) -> None:
+        """Repeat the failed operations that may be repeated, until they succeed or the time is over."""
+        loop, pauses = asyncio.get_running_loop(), 0
+        while (operations := [*filter(self._should_retry, operations)]) and self.is_open:
+            pause_s = 0.0
+            if any(map(self._needs_pause, operations)):
+                pauses += 1
+                pause_s = self.pause_s(pauses)
+            if loop.time() + pause_s >= until:
+                return
+            if pause_s:
+                await asyncio.sleep(pause_s)
+            if self.is_open:
+                self._retries += len(operations)
+                await self._attempt(operations, until)
+
+    def _needs_pause(self, operation: Operation) -> bool:
+        enough = min(_INSTANT_TRIES, len(self._pools))
+        return len(operation.tried) >= enough or isinstance(operation.failure, Overloaded)
+
+    async def _attempt(self, operations: Sequence[Operation], until: float) -> None:
+        """Send each operation to one node."""
+        await enter_task()
         groups: dict[Pool, list[Operation]] = {}
         for operation in operations:
             groups.setdefault(self._choose(operation), []).append(operation)
-        self._requests += len(operations)
         if len(groups) == 1:
-            ((pool, group),) = groups.items()
-            await self._ask(pool, group, until)
-        else:
-            async with asyncio.TaskGroup() as tasks:
-                for pool, group in groups.items():
-                    tasks.create_task(self._ask(pool, group, until))
-        to_retry = [operation for operation in operations if self._should_retry(operation)]
-        if not to_retry:
-            return to_retry, False
-        enough = min(_INSTANT_TRIES, len(self._pools))
-        return to_retry, any(
-            len(operation.tried) >= enough or isinstance(operation.failure, Overloaded)
-            for operation in to_retry
-        )
+            await self._ask(*groups.popitem(), until)
+            return
+        async with asyncio.TaskGroup() as tasks:
+            for pool, group in groups.items():
+                tasks.create_task(self._ask(pool, group, until))
 
     async def _ask(self, pool: Pool, group: Sequence[Operation], until: float) -> None:
-        for operation in group:
-            operation.tried.append(pool.address)
         # Reads and writes never come in one call.
         writes, options = group[0].writes, group[0].options
         # A strongly consistent bucket runs the writes of a connection one after another.
         pipelined = options is not None and not options and not (writes and self.is_strong)
+        self._requests += len(group)
+        requests = []
+        for operation in group:
+            operation.tried.append(pool.address)
+            requests.append(operation.request)
         try:
-            requests = [operation.request for operation in group]
             replies = await pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
         except InvalidRequest as refused:
             for operation in group:
                 operation.reply, operation.failure = None, drop_traceback(refused)
             return
-        for operation, reply in zip(group, replies, strict=True):
-            self._record_reply(operation, reply, until)
+        for number, operation in enumerate(group):
+            self._record_reply(operation, replies[number], until)
 
     def _record_reply(self, operation: Operation, reply: object, until: float) -> None:
         if not isinstance(reply, (Lost, ErrorReply)):
@@ -375,34 +379,36 @@ class Cluster:
 
     def _choose(self, operation: Operation) -> Pool:
         """The best healthy and untried preferred node, or else any node that can forward the request."""
-        tried, routes, now = operation.tried, self._routes, asyncio.get_running_loop().time()
-        if len(tried) >= len(self._pools):
-            tried.clear()
-        is_local = routes is not None and (routes.is_local or b"local" in (operation.options or ()))
-        if routes is not None:
-            is_for_leader = self.is_strong and not operation.may_be_stale
-            best, least = None, math.inf
-            for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
-                pool = self._usable[number]
-                if (
-                    pool is None
-                    or pool.address in tried
-                    or pool.shunned(now)
-                    or (is_local and pool.site != self._site)
-                ):
-                    continue
-                if is_for_leader or (
-                    operation.writes and operation.hint in (None, routes.nodes[number].hint)
-                ):
-                    return pool
-                cost = (
-                    0 if operation.writes else (pool.latency_s + _UNMEASURED_LATENCY_S) * (1 + pool.in_flight)
-                )
-                if cost < least:
-                    best, least = pool, cost
-            if best is not None:
-                return best
+        now = asyncio.get_running_loop().time()
+        if len(operation.tried) >= len(self._pools):
+            operation.tried.clear()
+        is_local = self._routes is not None and (
+            self._routes.is_local or b"local" in (operation.options or ())
+        )
+        return self._best_preferred(operation, is_local, now) or self._best_of_all(operation, is_local, now)
 
+    def _best_preferred(self, operation: Operation, is_local: bool, now: float) -> Pool | None:
+        if (routes := self._routes) is None:
+            return None
+        is_for_leader = self.is_strong and not operation.may_be_stale
+        best, least = None, math.inf
+        for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
+            pool = self._usable[number]
+            if (
+                pool is None
+                or pool.address in operation.tried
+                or pool.shunned(now)
+                or (is_local and pool.site != self._site)
+            ):
+                continue
+            if is_for_leader or (operation.writes and operation.hint in (None, routes.nodes[number].hint)):
+                return pool
+            cost = 0.0 if operation.writes else pool.read_cost()
+            if cost < least:
+                best, least = pool, cost
+        return best
+
+    def _best_of_all(self, operation: Operation, is_local: bool, now: float) -> Pool:
         # A local request leaves its site only if neither the cluster nor this client reaches a node there.
         is_site_down = not any(pool and pool.site == self._site for pool in self._usable)
         must_stay = is_local and not operation.was_stale
@@ -412,7 +418,7 @@ class Cluster:
             leaves = must_stay and (is_remote or (is_shunned and is_site_down))
             return (
                 leaves,
-                tried.count(pool.address),
+                operation.tried.count(pool.address),
                 is_shunned,
                 pool not in self._usable,
                 is_remote,

@@ -2,6 +2,8 @@
 
 The requests of one turn of the event loop are sent in one write. Every request gets exactly one result: its
 reply, or ``Lost`` if the connection ends first.
+
+This module is compiled (``connection.pxd``).
 """
 
 from __future__ import annotations
@@ -11,17 +13,16 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple, cast
+from typing import cast
 
 from sadik.client.answers import failure_of
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, Parser, encode
+from sadik.client.shared_loop import SharedLoop
 from sadik.env.names import HostNames
 from sadik.env.tls import reason_of
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.settings import Address, weakness_of_secret
-
-OnReply = Callable[[object], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,30 +66,44 @@ class Handshake:
         return [hello, *use]
 
 
-class _PendingReply(NamedTuple):
-    on_reply: OnReply
-    sent_at: float
-    until: float
+class PendingRequest:
+    """A request that is queued or sent. All times are loop times.
+
+    Attributes:
+        answer: Gets the reply, or ``Lost``. The request stays pending if its caller has stopped waiting.
+        until: The caller's deadline.
+    """
+
+    __slots__ = ("answer", "sent_at", "until", "writes")
+
+    def __init__(self, answer: asyncio.Future[object], sent_at: float, until: float, writes: bool) -> None:
+        self.answer, self.sent_at, self.until, self.writes = answer, sent_at, until, writes
 
 
-class Connection(asyncio.Protocol):
-    """A pipelined connection to one node. ``Connection.open`` makes one.
+class Connection:
+    """A pipelined connection to one node, and the asyncio protocol of its socket. ``open`` makes one.
 
     Attributes:
         heard_at: The loop time of the latest input, or of the opening.
         closed: Nothing can be sent any more.
+        requests: The pending requests, oldest first.
+        transport: Takes the requests. With TLS it is the layer above ``socket``, and else the same.
+        socket: The transport of the TCP connection.
+        on_reply: Called for each request that gets a reply.
     """
 
     def __init__(self, address: Address, limits: Limits, on_closed: Callable[[Connection], None]) -> None:
         self.heard_at = 0.0
         self.closed = False
+        self.requests: deque[PendingRequest] = deque()
+        self.socket = self.transport = cast("asyncio.Transport", None)
+        self.on_reply: Callable[[PendingRequest, float], None] | None = None
         self._address = address
         self._limits = limits
         self._on_closed = on_closed
         self._loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport | None = None
+        self._blocking_calls = self._loop.calls if isinstance(self._loop, SharedLoop) else None
         self._parser = Parser(limits.reply_bytes_max)
-        self._waiting: deque[_PendingReply] = deque()
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
         self._unpaused = asyncio.Event()
@@ -113,7 +128,9 @@ class Connection(asyncio.Protocol):
         connection = cls(address, limits, on_closed)
         try:
             async with asyncio.timeout(limits.connect_timeout_ms / 1000):
-                await names.connect(lambda: connection, address, greeting.tls)
+                await names.connect(lambda: cast("asyncio.Protocol", connection), address)
+                if greeting.tls is not None:
+                    await connection._start_tls(greeting.tls)
                 await connection._greet(greeting)
         except TimeoutError:
             connection.abort("did not respond")
@@ -131,6 +148,15 @@ class Connection(asyncio.Protocol):
             connection.abort("did not complete the handshake")
             raise
         return connection
+
+    async def _start_tls(self, context: ssl.SSLContext) -> None:
+        protocol, host = cast("asyncio.Protocol", self), self._address.host
+        if self.socket.is_closing() or not (
+            secured := await self._loop.start_tls(self.socket, protocol, context, server_hostname=host)
+        ):
+            raise NotReached(f"{self._address} closed the connection")
+        self.transport = secured
+        self.transport.set_write_buffer_limits(high=self._limits.unsent_bytes_max)
 
     async def _greet(self, greeting: Handshake) -> None:
         commands = greeting.commands()
@@ -151,15 +177,20 @@ class Connection(asyncio.Protocol):
                     raise failure
                 raise NotReached(f"{self._address} returned an error: {reply.text}")
 
-    def ask(self, request: bytes) -> asyncio.Future[object]:
-        """Send a request. Returns a future of its reply or of ``Lost``, which need not be awaited."""
-        answer: asyncio.Future[object] = self._loop.create_future()
-
-        def on_reply(reply: object) -> None:
-            if not answer.done():
-                answer.set_result(reply)
-
-        self.send(request, on_reply)
+    def ask(self, request: bytes, until: float = 0.0, writes: bool = False) -> asyncio.Future[object]:
+        """Send a request with the others of this turn. Returns a future of its reply or of ``Lost``."""
+        loop = self._loop
+        answer: asyncio.Future[object] = loop.create_future()
+        if self.closed:
+            loop.call_soon(_resolve, answer, Lost("closed the connection", sent=False))
+            return answer
+        calls = self._blocking_calls
+        is_borrowed = calls is not None and not self.requests and calls.borrow(self, until, writes)
+        if not self._unsent and not is_borrowed:
+            loop.call_soon(self._flush)
+        self._unsent.append(request)
+        self._unsent_bytes += len(request)
+        self.requests.append(PendingRequest(answer, loop.time(), until, writes))
         return answer
 
     def take_pushes(self, on_push: Callable[[list[object]], None]) -> None:
@@ -169,15 +200,15 @@ class Connection(asyncio.Protocol):
     @property
     def pending(self) -> int:
         """Requests that are not answered yet."""
-        return len(self._waiting)
+        return len(self.requests)
 
     def waits_since(self) -> float:
         """The time since which pending requests have waited without any input; now if none is pending."""
-        return max(self.heard_at, self._waiting[0].sent_at) if self._waiting else self._loop.time()
+        return max(self.heard_at, self.requests[0].sent_at) if self.requests else self._loop.time()
 
     def awaited_until(self) -> float:
         """The latest deadline of the pending requests."""
-        return max((request.until for request in self._waiting), default=0.0)
+        return max((request.until for request in self.requests), default=0.0)
 
     @property
     def unsent(self) -> int:
@@ -190,52 +221,54 @@ class Connection(asyncio.Protocol):
     async def writable(self) -> None:
         """Wait until the send buffer can take another request, or the connection is closed."""
         while not self.has_room():
-            if self._unsent_bytes:
-                self._flush()
+            self._flush()
+            if self.socket.is_closing():
+                self._end("closed the connection")
             await self._unpaused.wait()
 
-    def send(self, request: bytes, on_reply: OnReply, until: float = 0.0) -> None:
-        """Send a request with the others of this turn; ``on_reply`` is called once, later."""
-        if self.closed:
-            self._loop.call_soon(on_reply, Lost("closed the connection", sent=False))
-            return
-        if not self._unsent:
-            self._loop.call_soon(self._flush)
-        self._unsent.append(request)
-        self._unsent_bytes += len(request)
-        self._waiting.append(_PendingReply(on_reply, self._loop.time(), until))
-
     def _flush(self) -> None:
-        if self._unsent and self._transport is not None:
-            data = b"".join(self._unsent)
-            self._unsent.clear()
-            self._unsent_bytes = 0
-            self._transport.write(data)
+        if data := self.take_unsent():
+            self.transport.write(data)
+
+    def take_unsent(self) -> bytes:
+        """The queued requests, which now count as sent. None are taken if the socket is closing."""
+        if not self._unsent or self.socket.is_closing():
+            return b""
+        data = b"".join(self._unsent)
+        self._unsent.clear()
+        self._unsent_bytes = 0
+        return data
 
     def abort(self, reason: str) -> None:
         """Close at once. Pending requests get ``Lost``."""
-        if self._transport is not None:
-            self._transport.abort()
+        if self.transport is not None:
+            self.transport.abort()
         self._end(reason)
 
     # Callbacks of the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        self._transport.set_write_buffer_limits(high=self._limits.unsent_bytes_max)
+        self.socket = self.transport = cast("asyncio.Transport", transport)
+        self.socket.set_write_buffer_limits(high=self._limits.unsent_bytes_max)
         self.heard_at = self._loop.time()
         if self.closed:
-            self._transport.abort()
+            self.socket.abort()
 
     def data_received(self, data: bytes) -> None:
         self.heard_at = self._loop.time()
         try:
             for reply in self._parser.feed(data):
-                if not self._waiting:
+                if not self.requests:
                     raise ProtocolError("received a reply without a pending request")
-                self._waiting.popleft().on_reply(reply)
+                request = self.requests.popleft()
+                _resolve(request.answer, reply)
+                if self.on_reply is not None:
+                    self.on_reply(request, self.heard_at)
         except ProtocolError as error:
             self.abort(f"does not speak the Redis protocol (is it the address for Redis clients?): {error}")
+
+    def eof_received(self) -> None:
+        self._end("closed the connection")
 
     def pause_writing(self) -> None:
         self._unpaused.clear()
@@ -254,8 +287,13 @@ class Connection(asyncio.Protocol):
         self._unpaused.set()
         unsent, self._unsent_bytes = len(self._unsent), 0
         self._unsent.clear()
-        waiting, self._waiting = self._waiting, deque()
-        sent = len(waiting) - unsent
-        for number, request in enumerate(waiting):
-            request.on_reply(Lost(reason, sent=number < sent))
+        requests, self.requests = self.requests, deque()
+        sent = len(requests) - unsent
+        for number, request in enumerate(requests):
+            _resolve(request.answer, Lost(reason, sent=number < sent))
         self._on_closed(self)
+
+
+def _resolve(answer: asyncio.Future[object], result: object) -> None:
+    if not answer.done():
+        answer.set_result(result)

@@ -3,7 +3,7 @@
 A context is a vector clock. Each *entry* is an actor with a timestamp, up to which all writes of that actor
 are known. A read is at least as new as an earlier one exactly if its timestamp is at least as high for every
 actor. Applications treat contexts as opaque. This module decodes one format, and accepts a context in any
-other format without a check. ``session.py`` calls it after every read and write.
+other format without a check. ``key_requests.py`` calls it after every read and write.
 
 A read may lack entries without being stale, in these cases:
 
@@ -20,6 +20,8 @@ A read may lack entries without being stale, in these cases:
   in a single-node cluster.
 - **A full context** keeps only its newest entries, so a missing entry does not count if it is older than all
   of these.
+
+This module is compiled (``contexts.pxd``).
 """
 
 from __future__ import annotations
@@ -27,20 +29,21 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Mapping
-from functools import lru_cache
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import Final
+
+import msgspec
 
 from sadik.causality import context as format_
 from sadik.client.answers import Reply
-from sadik.errors import InvalidContext
 from sadik.ids import stamp_ms
-from sadik.kernels import versions
+from sadik.kernels import contexts, versions
 
 DEFAULT_TTL: Final = 0
 """Stands for the expiry time of a value that was written with the bucket's default TTL."""
 
 
-class SeenValue(NamedTuple):
+class SeenValue(msgspec.Struct, frozen=True, gc=False):
     """A live value of a key. Both times are Unix milliseconds.
 
     Attributes:
@@ -54,7 +57,7 @@ class SeenValue(NamedTuple):
     entries: Mapping[int, int]
 
 
-class Seen(NamedTuple):
+class Seen(msgspec.Struct, frozen=True, gc=False):
     """The writes of a key that a session has seen.
 
     Attributes:
@@ -73,7 +76,7 @@ class Seen(NamedTuple):
 NOTHING: Final = Seen({})
 
 
-class _KeyContext(NamedTuple):
+class _KeyContext(msgspec.Struct, frozen=True, gc=False):
     context: bytes
     seen: Seen
 
@@ -112,21 +115,21 @@ class Contexts:
         if known is before or not (missing or _lacks_flush(new, known)):
             # Keep the entries of expired values, because a stale replica may still have what those values
             # replaced.
-            kept = Seen(missing, has_ttl=known.has_ttl)
-            self._keep(key, reply.context, _merged(kept, new))
+            if missing or known.has_ttl:
+                new = _merged(Seen(missing, has_ttl=known.has_ttl), new)
+            self._keep(key, reply.context, new)
 
     def on_write(self, key: bytes, written: Seen, context: bytes) -> None:
         """Keep the context of a write, and add ``written`` to what the session has seen."""
         known = self.seen(key)
         # The write has replaced all values, except those covered by entries that its context lacks.
-        values = tuple(
+        values = [
             value
             for value in known.values
             if value.written_ms <= _last_missing_ms(written, Seen(value.entries))
-        )
-        self._keep(
-            key, context, _merged(Seen(known.entries, known.cleared_at, values, known.has_ttl), written)
-        )
+        ]
+        kept = Seen(known.entries, known.cleared_at, tuple(values), known.has_ttl)
+        self._keep(key, context, _merged(kept, written))
 
     def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
         """Replace all that the session has seen of ``key``."""
@@ -184,7 +187,8 @@ def _missing_values(observed: Seen, seen: Seen) -> list[SeenValue]:
 
 def _last_missing_ms(observed: Seen, seen: Seen) -> int:
     """Return the time of the newest missing entry, or 0. No missing entry covers a later value."""
-    return stamp_ms(max(_missing(observed, seen).values(), default=0))
+    missing = _missing(observed, seen)
+    return stamp_ms(max(missing.values())) if missing else 0
 
 
 def _write_times(seen: Seen) -> set[int]:
@@ -235,7 +239,7 @@ def _merged(before: Seen, new: Seen) -> Seen:
     for actor, timestamp in new.entries.items():
         entries[actor] = max(entries.get(actor, 0), timestamp)
     if len(entries) > format_.ENTRIES_MAX:
-        entries = dict(sorted(entries.items(), key=lambda entry: entry[1])[-format_.ENTRIES_MAX :])
+        entries = dict(sorted(entries.items(), key=itemgetter(1))[-format_.ENTRIES_MAX :])
     values = (*before.values, *new.values)[-versions.SIBLINGS_MAX :]
     return Seen(entries, max(before.cleared_at, new.cleared_at), values, before.has_ttl or new.has_ttl)
 
@@ -265,7 +269,11 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
 
 
 def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:
-    has_ttl = any(value.expires_ms < math.inf for value in values) or any(map(_is_ephemeral, seen.entries))
+    has_ttl = False
+    for value in values:
+        has_ttl |= value.expires_ms < math.inf
+    for actor in seen.entries:
+        has_ttl |= _is_ephemeral(actor)
     return Seen(seen.entries, seen.cleared_at, tuple(values), has_ttl)
 
 
@@ -279,7 +287,6 @@ def seen_by(context: bytes) -> Seen:
     return _parse(context) or NOTHING
 
 
-@lru_cache(maxsize=64)
 def _parse(context: bytes) -> Seen | None:
     """Decode a context; None for an unknown format.
 
@@ -287,14 +294,5 @@ def _parse(context: bytes) -> Seen | None:
     """
     if not context:
         return NOTHING
-    try:
-        raw = format_.from_text(context)
-    except InvalidContext:
-        return None
-    if len(raw) < format_.HEADER_BYTES + format_.MAC_BYTES:
-        return None
-    body = raw[: -format_.MAC_BYTES]
-    form = format_.form_of(body)
-    return (
-        None if form is None else Seen(dict(format_.ENTRY.iter_unpack(body[form.first :])), form.cleared_at)
-    )
+    fields = contexts.peek(context)
+    return None if fields is None else Seen(fields[0], fields[1])

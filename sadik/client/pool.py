@@ -1,20 +1,23 @@
 """The client's connection pool for one node, with the node's latency and recent failures.
 
-``Cluster`` keeps one ``Pool`` per node. Every request in flight takes one *slot* of a semaphore, which
-enforces ``in_flight_max``.
+``Cluster`` keeps one ``Pool`` per node. Every request in flight takes one of ``in_flight_max`` *slots*.
+Further requests wait for a slot in the order of their arrival.
+
+This module is compiled (``pool.pxd``).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
-from sadik.client.connection import Connection, Handshake, Lost, NotReached
+from sadik.client.connection import Connection, Handshake, Lost, NotReached, PendingRequest
 from sadik.client.limits import Limits
+from sadik.client.shared_loop import enter_task
 from sadik.env.names import HostNames
 from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest
@@ -25,22 +28,10 @@ _BACKOFF_MAX_S: Final = 10.0
 _SMOOTHING: Final = 0.2
 _CLIENT_CLOSED: Final = "the client is closed"
 _PIPELINE_MAX: Final = 256
-
-
-class _Call:
-    """The requests of one ``exchange``. ``unanswered`` maps request indexes to their connections."""
-
-    __slots__ = ("ended", "replies", "started", "unanswered", "until", "writes")
-
-    def __init__(self, started: float, until: float, writes: bool) -> None:
-        self.started, self.until, self.writes = started, until, writes
-        self.replies: list[object] = []
-        self.unanswered: dict[int, Connection] = {}
-        self.ended: asyncio.Future[None] | None = None
-
-    def end(self) -> None:
-        if self.ended is not None and not self.ended.done():
-            self.ended.set_result(None)
+_UNMEASURED_LATENCY_S: Final = 1e-6
+"""The assumed latency of an unmeasured node. It is above 0, so load still ranks two such nodes."""
+_BATCH_DISCOUNT: Final = 4
+"""A read joins this turn's pipeline to a node unless another node is this many times as fast."""
 
 
 class Pool:
@@ -63,7 +54,9 @@ class Pool:
         self._names = names
         self._attempt_timeout_s = limits.attempt_timeout_ms / 1000
         self._connections: list[Connection] = []
-        self._slots = asyncio.Semaphore(limits.in_flight_max)
+        # The callers that wait for a slot, and the number of those that have one but have not sent yet.
+        self._queued: deque[asyncio.Future[None]] = deque()
+        self._granted = 0
         self._opening: asyncio.Task[None] | None = None
         self._backoff_until = 0.0
         self._retired = False
@@ -71,7 +64,6 @@ class Pool:
         self._heard_at = self._busy_since = 0.0
         # The connections of this turn's pipelined reads and writes.
         self._shared: dict[bool, Connection] = {}
-        self._calls: dict[_Call, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
 
@@ -86,6 +78,20 @@ class Pool:
         return now < self._backoff_until or (
             self.in_flight > 0 and now - max(self._heard_at, self._busy_since) >= self._attempt_timeout_s
         )
+
+    def read_cost(self) -> float:
+        """The node's latency, weighted by this client's load on it. Reads go to the lowest cost.
+
+        A node runs the reads of a pipeline as one batch. So the load is the number of busy connections, and
+        one more read in this turn's pipeline costs little.
+        """
+        latency_s = self.latency_s + _UNMEASURED_LATENCY_S
+        if self._open_pipeline(False) is not None:
+            return latency_s / _BATCH_DISCOUNT
+        busy = 0
+        for connection in self._connections:
+            busy += bool(connection.requests)
+        return latency_s * (1 + busy)
 
     def _is_silent(self, connection: Connection, now: float) -> bool:
         return now - connection.waits_since() >= self._attempt_timeout_s
@@ -115,89 +121,110 @@ class Pool:
         Raises:
             InvalidRequest: The node refuses the log-in or the bucket.
         """
-        loop = asyncio.get_running_loop()
-        call, reason = _Call(loop.time(), until, writes), ""
+        answers: list[asyncio.Future[object]] = []
+        reason = ""
         try:
             for request in requests:
-                connection = self._ready_connection(writes, pipelined)
-                if connection is None or self._slots.locked():
+                connection = self._ready_connection(writes, pipelined) if self._has_slot() else None
+                if connection is None:
+                    await enter_task()
                     async with asyncio.timeout_at(until):
-                        if not call.replies:
+                        if not answers:
                             await self._open_enough(1 if pipelined else len(requests))
-                        connection = await self._reserve_connection(writes, pipelined)
-                    call.started = loop.time()
-                else:
-                    await self._slots.acquire()
-                self._send(call, connection, request, loop.time())
-                if pipelined:
-                    self._shared[writes] = connection
+                        connection = await self._wait_for_connection(writes, pipelined)
+                answers.append(self._send(connection, request, until, writes, pipelined))
         except NotReached as error:
             reason = str(error)
         except TimeoutError:
             reason = f"timed out waiting for a connection to {self.address}"
-        if call.unanswered:
-            call.ended, self._calls[call] = loop.create_future(), None
-            self._wake_at(until if writes else min(until, call.started + self._attempt_timeout_s))
-            try:
-                await call.ended
-            finally:
-                del self._calls[call]
-        for number in call.unanswered:
-            call.replies[number] = Lost(f"{self.address} did not respond", sent=True)
-        if Lost in map(type, call.replies):
+        replies: list[object] = []
+        has_failed = False
+        for answer in answers:
+            reply = await answer
+            if isinstance(reply, Lost):
+                reply, has_failed = Lost(f"{self.address} {reply.reason}", reply.sent), True
+            replies.append(reply)
+        if has_failed:
             self._on_failure()
-        return call.replies + [Lost(reason, sent=False) for _ in requests[len(call.replies) :]]
+        while len(replies) < len(requests):
+            replies.append(Lost(reason, sent=False))
+        return replies
 
-    def _send(self, call: _Call, connection: Connection, request: bytes, now: float) -> None:
-        """Send a request whose slot is taken. The reply frees the slot, even if no caller waits any more."""
+    def _send(
+        self, connection: Connection, request: bytes, until: float, writes: bool, pipelined: bool
+    ) -> asyncio.Future[object]:
+        """Send a request. It has a slot until its reply comes, even if its caller stops waiting."""
+        answer = connection.ask(request, until, writes)
+        if connection.closed:
+            return answer
+        pending = connection.requests[-1]
         if not self.in_flight:
-            self._busy_since = now
+            self._busy_since = pending.sent_at
         self.in_flight += 1
-        number = len(call.replies)
-        call.replies.append(None)
-        call.unanswered[number] = connection
-        connection.send(request, partial(self._on_reply, call, number, now), call.until)
+        if pipelined:
+            self._shared[writes] = connection
+        self._wake_at(self._due(pending, connection))
+        return answer
 
-    def _on_reply(self, call: _Call, number: int, sent_at: float, reply: object) -> None:
+    def _on_reply(self, request: PendingRequest, now: float) -> None:
         self.in_flight -= 1
-        self._slots.release()
-        connection = call.unanswered.pop(number)
-        if isinstance(reply, Lost):
-            reply = Lost(f"{self.address} {reply.reason}", reply.sent)
-        else:
-            self.failures, self._backoff_until, self._heard_at = 0, 0.0, connection.heard_at
-            if not call.writes:
-                took = connection.heard_at - sent_at
-                self.latency_s += (took - self.latency_s) * (_SMOOTHING if self.latency_s else 1.0)
-        call.replies[number] = reply
-        if not call.unanswered:
-            call.end()
+        self.failures, self._backoff_until, self._heard_at = 0, 0.0, now
+        if not request.writes:
+            self.latency_s += (now - request.sent_at - self.latency_s) * (
+                _SMOOTHING if self.latency_s else 1.0
+            )
+        self._grant_slots()
+
+    # Timeouts.
+
+    def _due(self, request: PendingRequest, connection: Connection) -> float:
+        """When the caller stops waiting for a request, unless the connection gets input before."""
+        if request.writes:
+            return request.until
+        return min(request.until, max(request.sent_at, connection.heard_at) + self._attempt_timeout_s)
 
     def _wake_at(self, due: float) -> None:
-        """Make the timer that all calls share fire no later than ``due``."""
+        """Make the timer that all requests share fire no later than ``due``."""
         if due < self._timer_due:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer, self._timer_due = asyncio.get_running_loop().call_at(due, self._end_overdue), due
+            later, timer = self._timer, asyncio.get_running_loop().call_at(due, self._end_overdue)
+            self._timer, self._timer_due = timer, due
+            if later is not None:
+                later.cancel()
 
     def _end_overdue(self) -> None:
         now, self._timer_due = max(asyncio.get_running_loop().time(), self._timer_due), math.inf
-        for call in self._calls:
-            due = call.until
-            if call.unanswered and not call.writes:
-                heard_at = min(connection.heard_at for connection in call.unanswered.values())
-                due = min(due, max(call.started, heard_at) + self._attempt_timeout_s)
-            if due <= now:
-                call.end()
-            else:
-                self._wake_at(due)
+        for connection in self._connections:
+            for request in connection.requests:
+                if request.answer.done():
+                    continue
+                if (due := self._due(request, connection)) <= now:
+                    request.answer.set_result(Lost("did not respond", sent=True))
+                else:
+                    self._wake_at(due)
+
+    # Slots.
+
+    def _has_slot(self) -> bool:
+        return self.in_flight + self._granted < self._limits.in_flight_max
+
+    def _grant_slots(self) -> None:
+        while self._queued and self._has_slot():
+            if not (slot := self._queued.popleft()).done():
+                slot.set_result(None)
+                self._granted += 1
 
     # Connections.
 
+    def _open_pipeline(self, writes: bool) -> Connection | None:
+        """The connection with this turn's pipelined reads or writes, if it has room for another."""
+        shared = self._shared.get(writes)
+        return (
+            shared if shared is not None and 0 < shared.unsent < _PIPELINE_MAX and shared.has_room() else None
+        )
+
     def _ready_connection(self, writes: bool, pipelined: bool) -> Connection | None:
         """Return this turn's pipeline or an idle connection, if there is one."""
-        shared = self._shared.get(writes) if pipelined else None
-        if shared is not None and 0 < shared.unsent < _PIPELINE_MAX and shared.has_room():
+        if pipelined and (shared := self._open_pipeline(writes)) is not None:
             return shared
         for connection in self._connections:
             if not connection.pending:
@@ -236,6 +263,7 @@ class Pool:
                 )
                 if opened.closed:
                     raise NotReached(f"{self.address} closed the connection")
+                opened.on_reply = self._on_reply
                 self._connections.append(opened)
                 self._heard_at = opened.heard_at
         except NotReached:
@@ -250,41 +278,46 @@ class Pool:
     def _on_closed(self, connection: Connection) -> None:
         if connection in self._connections:
             self._connections.remove(connection)
+            self.in_flight = sum(other.pending for other in self._connections)
+            self._grant_slots()
 
-    async def _reserve_connection(self, writes: bool, pipelined: bool) -> Connection:
-        """Take a slot, and return a connection for one more request.
+    async def _wait_for_connection(self, writes: bool, pipelined: bool) -> Connection:
+        """Wait for a slot and for room on a connection. The caller must then send without awaiting anything.
 
         Raises:
             NotReached: No connection is open, or all slots are taken and the node is silent.
         """
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._attempt_timeout_s):
-                    await self._slots.acquire()
-                    return self._ready_connection(writes, pipelined) or await self._writable_connection()
-            now = asyncio.get_running_loop().time()
-            if all(self._is_silent(connection, now) for connection in self._connections):
-                raise NotReached(f"{self.address} did not respond")
+        loop = asyncio.get_running_loop()
+        slot: asyncio.Future[None] = loop.create_future()
+        self._queued.append(slot)
+        self._grant_slots()
+        try:
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._attempt_timeout_s):
+                        await asyncio.shield(slot)
+                        ready = self._ready_connection(writes, pipelined) or await self._writable_connection()
+                        self._granted -= 1
+                        return ready
+                if all(self._is_silent(connection, loop.time()) for connection in self._connections):
+                    raise NotReached(f"{self.address} did not respond")
+        except BaseException:
+            if not slot.cancel():
+                self._granted -= 1
+                self._grant_slots()
+            raise
 
     async def _writable_connection(self) -> Connection:
-        """The least loaded connection, preferring those that are not silent.
-
-        Frees the slot if none is open.
-        """
+        """The least loaded connection, preferring those that are not silent."""
         now = asyncio.get_running_loop().time()
-        try:
-            while self._connections:
-                connection = min(
-                    self._connections,
-                    key=lambda candidate: (self._is_silent(candidate, now), candidate.pending),
-                )
-                await connection.writable()
-                if not connection.closed:
-                    return connection
-            raise NotReached(f"{self.address} closed the connection")
-        except BaseException:
-            self._slots.release()
-            raise
+        while self._connections:
+            connection = min(
+                self._connections, key=lambda candidate: (self._is_silent(candidate, now), candidate.pending)
+            )
+            await connection.writable()
+            if not connection.closed:
+                return connection
+        raise NotReached(f"{self.address} closed the connection")
 
     # Maintenance and closing.
 

@@ -1,35 +1,48 @@
 cimport cython
+from libc.stdint cimport int64_t
+
+
+cdef Py_ssize_t _DIGITS_MAX
+cdef list _LENGTH_LINES
 
 
 @cython.final
 cdef class _Aggregate:
     cdef int kind
-    cdef object left
+    cdef int64_t left
     cdef list items
 
     cdef close(self)
 
 
+@cython.final
 cdef class Parser:
     cdef public object on_push
-    cdef readonly bytearray _buffer
-    cdef object _reply_bytes_max, _taken
-    cdef Py_ssize_t _at, _searched
-    cdef tuple _bulk
-    cdef list _open
+    cdef bytes _data
+    cdef list _pieces, _open
+    cdef Py_ssize_t _at
+    cdef int64_t _reply_bytes_max, _missing, _taken, _number
 
+    cpdef list feed(self, data)
     @cython.locals(top=_Aggregate)
     cdef _add_item(self, item, list replies)
-    @cython.locals(line=bytes, kind=cython.uchar)
+    @cython.locals(data=bytes, at=Py_ssize_t, end=Py_ssize_t, kind=cython.uchar, number=int64_t)
     cdef _item(self)
+    @cython.locals(data=bytes, number=int64_t, is_negative=bint, first=Py_ssize_t, end=Py_ssize_t)
+    cdef Py_ssize_t _end_of_number(self, Py_ssize_t start) except -1
+    cdef bint _is_line_end(self, Py_ssize_t at) except -1
     @cython.locals(opened=_Aggregate)
-    cdef _aggregate(self, int kind, count)
-    cdef _string(self, int kind, length)
-    @cython.locals(at=Py_ssize_t, end=Py_ssize_t)
-    cdef bytes _line(self)
-    cdef _charge(self, count)
+    cdef _aggregate(self, int kind, int64_t count)
+    @cython.locals(data=bytes, text=bytes, stop=int64_t)
+    cdef _string(self, int kind, Py_ssize_t start, int64_t length)
+    @cython.locals(size=Py_ssize_t)
+    cdef _consume(self, Py_ssize_t stop)
+    cdef _check_size(self, int64_t more)
 
 
-cdef _scalar(unsigned char kind, bytes text)
-cdef _count(bytes text)
+@cython.locals(parts=list)
+cpdef bytes encode(arguments)
+cdef bytes _length_line(Py_ssize_t length)
+@cython.locals(kind=cython.uchar)
+cdef _scalar(bytes line)
 cdef _integer(bytes text)

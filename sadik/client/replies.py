@@ -4,7 +4,7 @@ Bulk and simple strings are ``bytes``; integers, doubles, big numbers and boolea
 Python, null is None; arrays and sets are lists, maps dicts; an error is an ``ErrorReply``, and never raised
 here. Pushes go to ``Parser.on_push``. Attributes are read and dropped.
 
-The parser reads each byte once, however the input is split. It buffers at most one unfinished reply.
+The parser buffers at most one unfinished reply, and joins the pieces of a long string only once.
 
 This module is compiled (``replies.pxd``).
 """
@@ -24,6 +24,9 @@ ITEM_BYTES: Final = 64
 """The least memory that an item of an array takes. It counts towards the limit of a reply."""
 
 _LINE_END: Final = b"\r\n"
+_LENGTH_LINES: Final = [b"%d\r\n" % length for length in range(256)]
+_DIGITS_MAX: Final = 18
+"""A number with this many digits fits a C integer."""
 _ERROR: Final = ord("!")
 _VERBATIM: Final = ord("=")
 _PUSH: Final = ord(">")
@@ -81,15 +84,15 @@ class Parser:
 
     def __init__(self, reply_bytes_max: int) -> None:
         self.on_push: Callable[[list[object]], None] = lambda items: None
-        self._reply_bytes_max = reply_bytes_max
-        self._buffer = bytearray()
-        self._at = 0
-        self._searched = 0
-        """The offset up to which the buffer was searched for a line end."""
-        self._bulk: tuple[int, int] | None = None
-        """Kind and length of the string whose header is read already."""
+        self._reply_bytes_max = min(reply_bytes_max, 10**_DIGITS_MAX)
+        self._data, self._at = b"", 0
+        """The input that is being parsed, and the offset of its next item."""
+        self._pieces: list[bytes] = []
+        """The input from the start of an incomplete item."""
+        self._missing = 0
+        """The number of bytes that an incomplete bulk string still lacks."""
         self._open: list[_Aggregate] = []
-        self._taken = 0
+        self._taken = self._number = 0
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[object]:
         """The replies that ``data`` completes.
@@ -97,14 +100,19 @@ class Parser:
         Raises:
             ProtocolError: The input is malformed, or exceeds a limit. The parser cannot be used afterwards.
         """
-        self._buffer += data
         replies: list[object] = []
+        self._pieces.append(bytes(data))
+        self._missing -= len(data)
+        if self._missing > 0:
+            return replies
+        self._data, self._at, self._missing = b"".join(self._pieces), 0, 0
+        self._pieces.clear()
         while (item := self._item()) is not _MISSING:
             if item is not _OPENED:
                 self._add_item(item, replies)
-        del self._buffer[: self._at]
-        self._searched = max(self._searched - self._at, 0)
-        self._at = 0
+        if self._at < len(self._data):
+            self._pieces.append(self._data[self._at :])
+        self._data = b""
         return replies
 
     def _add_item(self, item: object, replies: list[object]) -> None:
@@ -128,31 +136,40 @@ class Parser:
 
     def _item(self) -> object:
         """The next scalar; _OPENED for the head of an aggregate, and _MISSING if more bytes are needed."""
-        if self._bulk is not None:
-            return self._string(self._bulk[0], self._bulk[1])
-        line = self._line()
-        if line is None:
-            return _MISSING
-        if not line:
-            raise ProtocolError("expected a reply, but received an empty line")
-        self._charge(len(line) + ITEM_BYTES)
-        kind, text = line[0], line[1:]
-        # Strings and numbers are tested first, because long replies consist of them.
-        if kind in b"$=!":
-            length = _count(text)
-            if length < 0:
-                return None
-            self._charge(length)
-            return self._string(kind, length)
-        if kind in b":+-,(#_":
-            return _scalar(kind, text)
-        if kind in b"*~%|>":
-            return self._aggregate(kind, _count(text))
-        raise ProtocolError(f"unknown reply type {bytes((kind,))!r}")
+        data, at = self._data, self._at
+        end = self._end_of_number(at + 1)
+        has_number = end > 0
+        if not has_number:
+            end = data.find(_LINE_END, at) if at < len(data) else -1
+            if (end if end >= 0 else len(data)) - at > LINE_BYTES_MAX:
+                raise ProtocolError(f"a line of the reply is longer than {LINE_BYTES_MAX} bytes")
+            if end < 0:
+                return _MISSING
+        kind, number = data[at], self._number
+        if kind in b"$=!*~%|>" and (not has_number or number < -1):
+            raise ProtocolError(f"invalid length in a reply: {data[at + 1 : end][:40]!r}")
+        if kind in b"$=!" and number >= 0:
+            return self._string(kind, end + 2, number)
+        self._consume(end + 2)
+        if kind in b"$=!*~%|>":
+            return None if number < 0 else self._aggregate(kind, number)
+        return number if has_number and kind in b":" else _scalar(data[at:end])
+
+    def _end_of_number(self, start: int) -> int:
+        """If the rest of the line is a short integer, put it in ``_number``, and return its end; else 0."""
+        data, number = self._data, 0
+        is_negative = start < len(data) and data[start] in b"-"
+        first = end = start + is_negative
+        while end < len(data) and end - first < _DIGITS_MAX and ord("0") <= data[end] <= ord("9"):
+            number = 10 * number + data[end] - ord("0")
+            end += 1
+        self._number = -number if is_negative else number
+        return end if end > first and self._is_line_end(end) else 0
+
+    def _is_line_end(self, at: int) -> bool:
+        return at + 1 < len(self._data) and self._data[at] in b"\r" and self._data[at + 1] in b"\n"
 
     def _aggregate(self, kind: int, count: int) -> object:
-        if count < 0:
-            return None
         opened = _Aggregate(kind, 2 * count if kind in b"%|" else count)
         if not opened.left:
             return opened.close()
@@ -161,51 +178,51 @@ class Parser:
         self._open.append(opened)
         return _OPENED
 
-    def _string(self, kind: int, length: int) -> object:
-        stop = self._at + length
-        end = self._buffer[stop : stop + 2]
-        if end != _LINE_END:
-            if len(end) == 2:
-                raise ProtocolError("a bulk string in the reply is not terminated by CRLF")
-            self._bulk = (kind, length)
+    def _string(self, kind: int, start: int, length: int) -> object:
+        self._check_size(start - self._at + length)
+        data, stop = self._data, start + length
+        if len(data) < stop + 2:
+            self._missing = stop + 2 - len(data)
             return _MISSING
-        # The view saves a second copy of a long string.
-        with memoryview(self._buffer) as view:
-            text = bytes(view[self._at : stop])
-        self._at = self._searched = stop + 2
-        self._bulk = None
+        if not self._is_line_end(stop):
+            raise ProtocolError("a bulk string in the reply is not terminated by CRLF")
+        self._consume(stop + 2)
+        text = data[start:stop]
         if kind == _ERROR:
             return ErrorReply(text.decode("latin-1"))
         # Verbatim text has three letters and a colon in front.
         return text[4:] if kind == _VERBATIM else text
 
-    def _line(self) -> bytes | None:
-        """The next line without its end, None when it has not arrived."""
-        at = self._at
-        end = self._buffer.find(_LINE_END, at if at > self._searched else self._searched)
-        if (end if end >= 0 else len(self._buffer)) - at > LINE_BYTES_MAX:
-            raise ProtocolError(f"a line of the reply is longer than {LINE_BYTES_MAX} bytes")
-        if end < 0:
-            self._searched = max(at, len(self._buffer) - 1)
-            return None
-        self._at = self._searched = end + 2
-        return bytes(self._buffer[at:end])
+    def _consume(self, stop: int) -> None:
+        """Move past an item, and add it to the size of its reply."""
+        size = stop - self._at + ITEM_BYTES
+        self._check_size(size)
+        self._at = stop
+        self._taken += size
 
-    def _charge(self, count: int) -> None:
-        self._taken += count
-        if self._taken > self._reply_bytes_max:
+    def _check_size(self, more: int) -> None:
+        if self._taken + more > self._reply_bytes_max:
             raise ProtocolError(f"a reply is larger than the limit of {self._reply_bytes_max} bytes")
 
 
 def encode(arguments: Sequence[bytes]) -> bytes:
     """Encode a command as a RESP array."""
-    parts = [b"*%d\r\n" % len(arguments)]
+    parts = [b"*", _length_line(len(arguments))]
     for argument in arguments:
-        parts += (b"$%d\r\n" % len(argument), argument, _LINE_END)
+        parts += (b"$", _length_line(len(argument)), argument, _LINE_END)
     return b"".join(parts)
 
 
-def _scalar(kind: int, text: bytes) -> object:
+def _length_line(length: int) -> bytes:
+    return _LENGTH_LINES[length] if length < len(_LENGTH_LINES) else b"%d\r\n" % length
+
+
+def _scalar(line: bytes) -> object:
+    if not line:
+        raise ProtocolError("expected a reply, but received an empty line")
+    kind, text = line[0], line[1:]
+    if kind not in b":+-,(#_":
+        raise ProtocolError(f"unknown reply type {line[:1]!r}")
     try:
         if kind in b":(":
             return _integer(text)
@@ -219,18 +236,7 @@ def _scalar(kind: int, text: bytes) -> object:
             return None
     except ValueError:
         pass
-    raise ProtocolError(f"malformed reply: {bytes((kind,)) + text[:40]!r}")
-
-
-def _count(text: bytes) -> int:
-    """A length; -1 for null."""
-    try:
-        count = _integer(text)
-    except ValueError:
-        count = -2
-    if count < -1:
-        raise ProtocolError(f"invalid length in a reply: {text[:40]!r}")
-    return count
+    raise ProtocolError(f"malformed reply: {line[:40]!r}")
 
 
 def _integer(text: bytes) -> int:

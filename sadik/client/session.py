@@ -15,37 +15,20 @@ Only a read with ``r=1`` may be stale there. The session then reads again withou
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Literal, TypeAlias, TypeVar, get_args
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, TypeAlias
 
 from sadik.arguments import as_bytes, by_key, several
-from sadik.causality.context import decode_hint
-from sadik.client.answers import MAYBE_APPLIED, Key, ManyFailed, Reply, StaleRead, read_reply, write_reply
-from sadik.client.cluster import Cluster, Operation
-from sadik.client.contexts import Contexts, Seen, seen_after, seen_in, stale_until_ms
+from sadik.client.answers import Key, Reply
+from sadik.client.cluster import Cluster
+from sadik.client.contexts import Contexts
+from sadik.client.key_requests import KeyRequests, Only, Quorum
 from sadik.client.lists import List, Queue
-from sadik.client.replies import encode
 from sadik.client.types import Counter, Map, Set, SortedSet
-from sadik.client.updates import Only, Update
-from sadik.env.backoff import Backoff
-from sadik.env.tracebacks import copy_error
-from sadik.errors import InvalidRequest, LimitReached, ProtocolError, SadikError, Unavailable
-from sadik.kernels import digest
+from sadik.client.updates import Update
+from sadik.errors import InvalidRequest
 
-_Answer = TypeVar("_Answer")
-
-_PAUSES: Final = Backoff(20, 500)
-_STALE_READS_MAX: Final = 2
-"""After this many stale reads the layout is refreshed: the bucket may now be strongly consistent."""
-_STALE: Final = (
-    "stale read: the cluster returned an older version of this key than this session has already seen"
-)
-_OPTION_MAX: Final = 1 << 48
-
-Quorum: TypeAlias = int | Literal["local", "each"]
 Change: TypeAlias = Callable[[bytes | None], bytes | str | Awaitable[bytes | str | None] | None]
 """The function of an update. A synchronous client takes no awaitable result."""
 
@@ -72,6 +55,7 @@ class Session:
         self._bucket = bucket
         self._monotonic = monotonic
         self._contexts = Contexts(cluster.limits.session_keys_max)
+        self._requests = KeyRequests(cluster, bucket, self._contexts, monotonic)
 
     # Reads.
 
@@ -83,7 +67,7 @@ class Session:
         Raises:
             StaleRead: The cluster shows less than this session has seen.
         """
-        return _single_result(await self._read([key], {"R": r, "PR": pr}, self._cluster.deadline(timeout_ms)))
+        return await self._requests.read(key, {"R": r, "PR": pr}, self._cluster.deadline(timeout_ms))
 
     async def get_many(
         self,
@@ -99,91 +83,7 @@ class Session:
             ManyFailed: Some keys failed; it holds the others' replies.
         """
         names = list(dict.fromkeys(several(keys, "keys")))
-        return _all_results(await self._read(names, {"R": r, "PR": pr}, self._cluster.deadline(timeout_ms)))
-
-    async def _read(
-        self, keys: Sequence[Key], options: Mapping[str, Quorum | None], until: float
-    ) -> dict[Key, Reply | SadikError]:
-        names = [as_bytes(key, "a key") for key in keys]
-        extra, may_be_stale = _options(options), options.get("R") == 1
-        operations = [self._read_operation(name, extra, may_be_stale=may_be_stale) for name in names]
-        # A read need not show writes that the session sees only after the read has begun.
-        seen_by_key = [self._contexts.seen(name) for name in names]
-        results: list[Reply | SadikError] = [_NOT_RUN] * len(names)
-        left = list(range(len(names)))
-        reads = 0
-        while True:
-            await self._cluster.run([operations[number] for number in left], until)
-            now_ms = None
-            for number in left:
-                outcome, stale_before_ms = self._read_result(operations[number], seen_by_key[number])
-                if now_ms is None and 0 < stale_before_ms < math.inf:
-                    now_ms = await self._cluster_time_ms(operations[number], until)
-                if isinstance(outcome, Reply) and stale_before_ms > (now_ms or 0):
-                    self._cluster.stale += 1
-                    operations[number].was_stale = True
-                    outcome = StaleRead(_STALE, outcome)
-                # A stale answer is more useful than the failure of the next node.
-                if isinstance(outcome, (Reply, StaleRead)) or not isinstance(results[number], StaleRead):
-                    results[number] = outcome
-            left = [number for number in left if isinstance(results[number], StaleRead)]
-            if not left:
-                break
-            loop = asyncio.get_running_loop()
-            if self._cluster.is_strong and (
-                weak_reads := [position for position in left if operations[position].may_be_stale]
-            ):
-                for number in weak_reads:
-                    operations[number] = self._read_operation(names[number], (), may_be_stale=False)
-                if loop.time() < until and self._cluster.is_open:
-                    continue
-            reads += 1
-            if reads == _STALE_READS_MAX:
-                self._cluster.refresh_soon()
-            pause_s = _PAUSES.after(reads) / 1000
-            if loop.time() + pause_s >= until or not self._cluster.is_open:
-                break
-            await asyncio.sleep(pause_s)
-        for name, result, operation, seen in zip(names, results, operations, seen_by_key, strict=True):
-            if isinstance(result, Reply) and self._checks_staleness(operation):
-                self._contexts.on_read(name, result, seen)
-            elif isinstance(result, Reply):
-                self._contexts.replace(name, seen_in(result), result.context)
-        return dict(zip(keys, results, strict=True))
-
-    async def _cluster_time_ms(self, read: Operation, until: float) -> int:
-        """Ask a replica of a key for its time, because the client's clock may be wrong. 0 if that fails."""
-        operation = Operation(read.digest, encode([b"TIME"]), writes=False, key=read.key)
-        if self._cluster.is_open:
-            await self._cluster.run([operation], until)
-        match operation.reply:
-            case [bytes(seconds), bytes(microseconds)] if (seconds + microseconds).isdigit():
-                return int(seconds or 0) * 1000 + int(microseconds or 0) // 1000
-        return 0
-
-    def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_stale: bool) -> Operation:
-        # Nodes of earlier versions refuse RESOLVE, and no bucket of theirs has a resolver.
-        request = encode([b"SADIK.GET", name, *extra, *[b"RESOLVE"] * self._cluster.has_resolver])
-        return Operation(
-            self._digest(name), request, writes=False, key=name, may_be_stale=may_be_stale, options=extra
-        )
-
-    def _checks_staleness(self, operation: Operation) -> bool:
-        """Whether the reply to an operation must be checked for monotonicity."""
-        is_strong = self._cluster.is_strong and not operation.may_be_stale
-        return self._monotonic and not self._cluster.alone and not is_strong
-
-    def _read_result(self, operation: Operation, seen: Seen) -> tuple[Reply | SadikError, float]:
-        """Return the reply or the error of a read, and the nodes' time until which the reply is stale."""
-        if operation.failure is not None:
-            return operation.failure, 0
-        try:
-            reply = read_reply(operation.reply)
-        except ProtocolError as error:
-            return error, 0
-        if not self._checks_staleness(operation):
-            return reply, 0
-        return reply, stale_until_ms(reply, seen, self._cluster.ttl_ms_min)
+        return await self._requests.read_many(names, {"R": r, "PR": pr}, self._cluster.deadline(timeout_ms))
 
     # Writes.
 
@@ -212,7 +112,7 @@ class Session:
             ConditionFailed: The condition does not hold.
         """
         options, until = {"W": w, "PW": pw, "TTL_MS": ttl_ms}, self._cluster.deadline(timeout_ms)
-        return await self._write_one(key, _payload(value), context, only, options, until)
+        return await self._requests.write(key, _payload(value), context, only, options, until)
 
     async def put_many(
         self,
@@ -231,8 +131,8 @@ class Session:
         """
         options = {"W": w, "PW": pw, "TTL_MS": ttl_ms}
         payloads = {key: _payload(value) for key, value in by_key(values, "values").items()}
-        return _all_results(
-            await self._write(payloads, contexts, options, self._cluster.deadline(timeout_ms))
+        return await self._requests.write_many(
+            payloads, contexts, options, self._cluster.deadline(timeout_ms)
         )
 
     async def delete(
@@ -250,7 +150,7 @@ class Session:
         Returns the new context, or None if siblings remain. ``context`` and ``only`` are those of ``put``.
         """
         until = self._cluster.deadline(timeout_ms)
-        return await self._write_one(key, None, context, only, {"W": w, "PW": pw}, until)
+        return await self._requests.write(key, None, context, only, {"W": w, "PW": pw}, until)
 
     async def delete_many(
         self,
@@ -266,10 +166,8 @@ class Session:
         Raises:
             ManyFailed: Some keys failed. It has their errors, and the results of the other keys.
         """
-        gone = dict.fromkeys(several(keys, "keys"))
-        return _all_results(
-            await self._write(gone, contexts, {"W": w, "PW": pw}, self._cluster.deadline(timeout_ms))
-        )
+        gone, until = dict.fromkeys(several(keys, "keys")), self._cluster.deadline(timeout_ms)
+        return await self._requests.write_many(gone, contexts, {"W": w, "PW": pw}, until)
 
     async def update(
         self,
@@ -299,98 +197,7 @@ class Session:
                 return value
 
     def _update(self, key: Key, ttl_ms: int | None, timeout_ms: int | None) -> Update:
-        async def read(until: float) -> Reply:
-            return _single_result(await self._read([key], {}, until))
-
-        async def write(value: bytes | None, context: bytes, only: Only, until: float) -> None:
-            await self._write_one(
-                key, value, context, only, {} if value is None else {"TTL_MS": ttl_ms}, until
-            )
-
-        return Update(self._cluster, read, write, timeout_ms)
-
-    async def _write_one(
-        self,
-        key: Key,
-        payload: bytes | None,
-        context: bytes | None,
-        only: Only | None,
-        options: Mapping[str, Quorum | None],
-        until: float,
-    ) -> bytes | None:
-        if only is not None and only not in get_args(Only):
-            raise InvalidRequest(f"only must be 'new', 'known' or 'unchanged', not {only!r}")
-        if only in ("new", "known"):
-            # With an old context a delete would spare the value for which the condition holds.
-            context = b""
-        contexts = {} if context is None else {key: context}
-        return _single_result(await self._write({key: payload}, contexts, options, until, only))
-
-    async def _write(
-        self,
-        payloads: Mapping[Key, bytes | None],
-        contexts: Mapping[Key, bytes] | None,
-        options: Mapping[str, Quorum | None],
-        until: float,
-        only: Only | None = None,
-    ) -> dict[Key, bytes | SadikError | None]:
-        """Write each payload. None deletes its key, so public methods must refuse None as a value."""
-        given = {} if contexts is None else by_key(contexts, "contexts")
-        names = [as_bytes(key, "a key") for key in payloads]
-        if len(set(names)) < len(names):
-            raise InvalidRequest("duplicate key: the same key is given as both text and bytes")
-        if unknown := [key for key in given if key not in payloads]:
-            raise InvalidRequest(
-                f"a context is given for {unknown[0]!r}, which is not among the keys to write"
-            )
-        extra = _options(options) + ([] if only is None else [b"ONLY", only.upper().encode()])
-        operations = [
-            self._write_operation(name, payload, given.get(key), extra)
-            for name, (key, payload) in zip(names, payloads.items(), strict=True)
-        ]
-        try:
-            await self._cluster.run(operations, until)
-        except asyncio.CancelledError as cancelled:
-            cancelled.add_note(
-                f"the write {MAYBE_APPLIED}; use timeout_ms instead of cancelling, to get an error that "
-                "reports the outcome"
-            )
-            raise
-        results: dict[Key, bytes | SadikError | None] = {}
-        for key, operation in zip(payloads, operations, strict=True):
-            results[key] = self._write_result(operation, payloads[key] is None, options.get("TTL_MS"))
-        return results
-
-    def _write_operation(
-        self, name: bytes, payload: bytes | None, context: bytes | None, extra: Sequence[bytes]
-    ) -> Operation:
-        """The operation for a write: SADIK.PUT, or SADIK.DEL if ``payload`` is None."""
-        address = self._digest(name)
-        covered = self._contexts.context(name) if context is None else as_bytes(context, "a context")
-        if payload is None:
-            arguments = [b"SADIK.DEL", name, covered]
-        else:
-            if len(payload) > self._cluster.limits.value_bytes_max:
-                raise LimitReached(
-                    f"value is too large: {len(payload)} bytes (limit {self._cluster.limits.value_bytes_max})"
-                )
-            arguments = [b"SADIK.PUT", name, covered, payload]
-        hint = decode_hint(covered) if covered else None
-        return Operation(
-            address, encode([*arguments, *extra]), writes=True, hint=hint, key=name, options=extra
-        )
-
-    def _write_result(self, operation: Operation, is_delete: bool, ttl_ms: Any) -> bytes | SadikError | None:
-        if operation.failure is not None:
-            return operation.failure
-        try:
-            context = write_reply(operation.reply)
-        except ProtocolError as error:
-            return error
-        if context is not None:
-            keep = self._contexts.on_write if self._checks_staleness(operation) else self._contexts.replace
-            keep(operation.key, seen_after(context, is_delete=is_delete, ttl_ms=ttl_ms), context)
-        return context
+        return Update(self._cluster, self._requests, key, ttl_ms, timeout_ms)
 
     # Values with a type.
 
@@ -424,12 +231,6 @@ class Session:
         """Forget what this session has seen of ``key``, or of all keys."""
         self._contexts.forget(None if key is None else as_bytes(key, "a key"))
 
-    def _digest(self, name: bytes) -> bytes:
-        return digest.address_digest(self._bucket, name)
-
-
-_NOT_RUN: Final = Unavailable("not run")
-
 
 def _payload(value: bytes | str) -> bytes:
     if value is None:
@@ -440,38 +241,3 @@ def _payload(value: bytes | str) -> bytes:
 def new_value(result: Any) -> bytes | None:
     """The result of the function of an update as a value; None deletes the key."""
     return None if result is None else as_bytes(result, "the result of an update's function")
-
-
-def _options(options: Mapping[str, Quorum | None]) -> list[bytes]:
-    """Check the options of a call, and encode them as pairs of command arguments."""
-    arguments: list[bytes] = []
-    for name, number in options.items():
-        if number is None:
-            continue
-        by_site = " or 'local' or 'each'" if name in ("R", "W") else ""
-        if not (by_site and number in ("local", "each")) and (
-            type(number) is not int or not 1 <= number <= _OPTION_MAX
-        ):
-            raise InvalidRequest(f"{name.lower()} must be a positive whole number{by_site}, not {number!r}")
-        arguments += (name.encode(), str(number).encode())
-    return arguments
-
-
-def _single_result(results: Mapping[Key, _Answer | SadikError]) -> _Answer:
-    (answer,) = results.values()
-    if isinstance(answer, SadikError):
-        raise copy_error(answer)
-    return answer
-
-
-def _all_results(results: Mapping[Key, _Answer | SadikError]) -> dict[Key, _Answer]:
-    done: dict[Key, _Answer] = {}
-    failed: dict[Key, SadikError] = {}
-    for key, answer in results.items():
-        if isinstance(answer, SadikError):
-            failed[key] = answer
-        else:
-            done[key] = answer
-    if failed:
-        raise ManyFailed(failed, done)
-    return done

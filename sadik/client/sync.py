@@ -1,7 +1,7 @@
 """The blocking client, for programs without an event loop.
 
-One thread, a daemon, runs the event loop of a ``SyncClient``. Any thread may call; the calls run side by side
-in that loop. Each thread should take a session of its own.
+A ``SyncClient`` runs the coroutines of a ``Client``, as far as possible in the calling thread. One daemon
+thread does the rest (``shared_loop.py``). Any thread may call, and each should take a session of its own.
 
 A fork copies no thread, so the copy of an open client in the new process can do nothing: calls are refused,
 and closing it does nothing. Each process opens a client of its own.

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from sadik.client.answers import Key
 from sadik.client.lists import List, Queue
+from sadik.client.shared_loop import enter_task
 from sadik.client.types import Counter, Handle, Map, Set, SortedSet
 from sadik.client.waiting import Waiting, waits
 
@@ -31,6 +32,8 @@ class SyncHandle(Waiting):
         """Iterate over the items of some pages. Each page is fetched when it is needed."""
 
         async def following() -> list[_Item] | None:
+            # The loop can only close a generator that its own thread has started.
+            await enter_task()
             return await anext(pages, None)
 
         while (page := self._thread.run(following())) is not None:

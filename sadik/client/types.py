@@ -104,7 +104,7 @@ class Handle:
         if any(len(argument) > longest for argument in arguments):
             raise LimitReached(f"element exceeds the limit of {longest} bytes")
         operation = Operation(self._digest, encode([name, self.key, *arguments]), writes=writes, key=self.key)
-        await self._cluster.run([operation], until)
+        await self._cluster.run_one(operation, until)
         if operation.failure is not None:
             raise copy_error(operation.failure)
         return operation.reply

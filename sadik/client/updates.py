@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
-from sadik.client.answers import Reply
+from sadik.client.answers import Key, Reply
 from sadik.client.cluster import Cluster
+from sadik.client.key_requests import KeyRequests, Only
 from sadik.env.backoff import Backoff
 from sadik.errors import ConditionFailed, Unavailable
-
-Only: TypeAlias = Literal["new", "known", "unchanged"]
-"""The condition of a write in a strongly consistent bucket."""
-Read: TypeAlias = Callable[[float], Awaitable[Reply]]
-"""Reads the key before a deadline."""
-Write: TypeAlias = Callable[[bytes | None, bytes, Only, float], Awaitable[object]]
-"""Gets a value or None for a delete, a context, a condition and a deadline."""
 
 _PAUSES: Final = Backoff(2, 200)
 _SPARE_S: Final = 0.05
@@ -29,10 +22,13 @@ class Update:
     The caller's function runs between the two, so a synchronous client can run it in the caller's thread.
     """
 
-    def __init__(self, cluster: Cluster, read: Read, write: Write, timeout_ms: int | None) -> None:
+    def __init__(
+        self, cluster: Cluster, requests: KeyRequests, key: Key, ttl_ms: int | None, timeout_ms: int | None
+    ) -> None:
         self._cluster = cluster
-        self._read = read
-        self._write = write
+        self._requests = requests
+        self._key = key
+        self._ttl_ms = ttl_ms
         self._timeout_ms = timeout_ms
         self._until = self._begun = 0.0
         self._rounds = 0
@@ -44,7 +40,7 @@ class Update:
             self._until = self._cluster.deadline(self._timeout_ms)
         self._rounds += 1
         self._begun = asyncio.get_running_loop().time()
-        self._seen = await self._read(self._until)
+        self._seen = await self._requests.read(self._key, {}, self._until)
         return self._seen.value
 
     async def write(self, value: bytes | None) -> bool:
@@ -58,8 +54,10 @@ class Update:
             return True
         if loop.time() >= self._until:
             raise Unavailable("the update timed out before its write was sent; nothing was done")
+        only: Only = "new" if is_new else "unchanged"
+        options = {} if value is None else {"TTL_MS": self._ttl_ms}
         try:
-            await self._write(value, self._seen.context, "new" if is_new else "unchanged", self._until)
+            await self._requests.write(self._key, value, self._seen.context, only, options, self._until)
         except ConditionFailed:
             pause_s, took_s = self._cluster.pause_s(self._rounds, _PAUSES), loop.time() - self._begun
             if loop.time() + pause_s + 2 * took_s + _SPARE_S >= self._until:

@@ -1,15 +1,14 @@
-"""Blocking wrappers for coroutines, which run on an event loop in a background thread."""
+"""Blocking wrappers for coroutines, and the background thread of their ``SharedLoop``."""
 
 from __future__ import annotations
 
-import asyncio
 import os
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from sadik.client.shared_loop import NOT_OPEN, SharedLoop
 from sadik.errors import InvalidRequest
 
 _Result = TypeVar("_Result")
@@ -41,8 +40,8 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        """Held while work is submitted, so that none is submitted to a loop that has ended."""
-        self._loop: asyncio.AbstractEventLoop | None = None
+        """Held while the thread is started or taken away."""
+        self._loop: SharedLoop | None = None
         self._thread: threading.Thread | None = None
         self._process = 0
 
@@ -56,8 +55,8 @@ class LoopThread:
             if self._loop is not None:
                 raise InvalidRequest("the client is already open")
             self._process = os.getpid()
-            self._loop = asyncio.new_event_loop()
-            self._thread = threading.Thread(target=self._loop.run_forever, name="sadik-client", daemon=True)
+            self._loop = SharedLoop()
+            self._thread = threading.Thread(target=self._loop.serve, name="sadik-client", daemon=True)
             self._thread.start()
 
     def stop(self) -> None:
@@ -66,52 +65,19 @@ class LoopThread:
             self._loop = self._thread = None
         if loop is None or thread is None:
             return
-        # Calls of other threads have their results, but may need one more turn to return them.
-        asyncio.run_coroutine_threadsafe(_wait_for_other_tasks(), loop).result()
-        loop.call_soon_threadsafe(loop.stop)
+        loop.shut_down()
         thread.join()
-        loop.close()
 
     def run(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Run ``work`` on the loop, and return its result. An interrupt of the caller cancels it."""
-        try:
-            self._check_process()
-        except InvalidRequest:
+        """Run ``work`` to its end, and return its result."""
+        if (loop := self._loop) is None or self._process != os.getpid():
             work.close()
-            raise
-        # A bare lock costs much less than the two chained futures of run_coroutine_threadsafe.
-        ended = threading.Lock()
-        ended.acquire()
-        started: list[asyncio.Task[_Result]] = []
-
-        def start() -> None:
-            started.append(loop.create_task(work))
-            started[0].add_done_callback(lambda _: ended.release())
-
-        with self._lock:
-            if self._loop is None:
-                work.close()
-                raise InvalidRequest("the client is not open; use `with` or call open()")
-            loop = self._loop
-            loop.call_soon_threadsafe(start)
-        try:
-            ended.acquire()
-        except BaseException:
-            # The loop may have been closed since.
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(lambda: started[0].cancel())
-            raise
-        return started.pop().result()
+            self._check_process()
+            raise InvalidRequest(NOT_OPEN)
+        result: _Result = loop.calls.run(work)
+        return result
 
     def _check_process(self) -> None:
         # This check must precede the lock. At the fork, a thread of the parent may have held it.
         if self._loop is not None and self._process != os.getpid():
             raise InvalidRequest("the client was opened before a fork; create a new client in this process")
-
-
-async def _wait_for_other_tasks() -> None:
-    """Let every other task of the loop end."""
-    own = asyncio.current_task()
-    others = [task for task in asyncio.all_tasks() if task is not own]
-    if others:
-        await asyncio.wait(others)

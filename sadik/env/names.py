@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -58,12 +57,7 @@ class HostNames:
         """Whether the first lookup of a name is still in flight."""
         return host in self._pending and host not in self._cached_addresses
 
-    async def connect(
-        self,
-        factory: Callable[[], asyncio.BaseProtocol],
-        address: Address,
-        tls: ssl.SSLContext | None = None,
-    ) -> None:
+    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], address: Address) -> None:
         """Open a connection for the protocol that ``factory`` makes.
 
         If the caller is cancelled, the lookup continues, and the next caller gets its result.
@@ -73,7 +67,7 @@ class HostNames:
         """
         loop = asyncio.get_running_loop()
         if _is_ip(address.host):
-            await loop.create_connection(factory, address.host, address.port, ssl=tls)
+            await loop.create_connection(factory, address.host, address.port)
             return
         addresses = [
             (family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (ip, address.port, *more))
@@ -85,9 +79,7 @@ class HostNames:
             # uvloop raises this class for some socket errors.
             raise OSError(str(error)) from None
         try:
-            await loop.create_connection(
-                factory, sock=connected, ssl=tls, server_hostname=address.host if tls else None
-            )
+            await loop.create_connection(factory, sock=connected)
         except BaseException:
             connected.close()
             raise

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import ssl
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -79,14 +78,9 @@ class SlowLinks(HostNames):
         self._plan, self._read_s = read_plan(path), 0.0
         self._relays: set[asyncio.Task[None]] = set()
 
-    async def connect(
-        self,
-        factory: Callable[[], asyncio.BaseProtocol],
-        address: Address,
-        tls: ssl.SSLContext | None = None,
-    ) -> None:
+    async def connect(self, factory: Callable[[], asyncio.BaseProtocol], address: Address) -> None:
         if (site := self._plan.sites.get(str(address), self._site)) == self._site:
-            return await super().connect(factory, address, tls)
+            return await super().connect(factory, address)
         await self._until_open(site)
         await asyncio.sleep(self._plan.far_ms / 1000)
         loop = asyncio.get_running_loop()
@@ -96,9 +90,7 @@ class SlowLinks(HostNames):
             own, relayed = map(opened.enter_context, socket.socketpair())
             local_in, local_out = await asyncio.open_connection(sock=relayed)
             opened.callback(local_out.close)
-            await loop.create_connection(
-                factory, sock=own, ssl=tls, server_hostname=address.host if tls else None
-            )
+            await loop.create_connection(factory, sock=own)
             opened.pop_all()
         for reader, writer in ((local_in, remote_out), (remote_in, local_out)):
             self._relays.add(relay := loop.create_task(self._relay(reader, writer, site)))

@@ -19,8 +19,9 @@ import numpy as np
 
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.causality.context import decode_hint
-from sadik.client.answers import Reply, read_reply
+from sadik.client.answers import Reply
 from sadik.client.connection import Connection, Handshake, Lost, NotReached
+from sadik.client.key_requests import read_reply
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.kernels import digest
@@ -352,7 +353,7 @@ class Client:
         if isinstance(connection, Lost):
             return connection
         for earlier in after:
-            connection.send(encode(earlier), lambda reply: None)
+            connection.ask(encode(earlier))
         return await wait_for_reply(connection, connection.ask(encode(words)), TIMEOUT_S)
 
     async def _connect(self, address: Address) -> Connection | Lost:

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from sadik.client import ManyFailed
-from sadik.client.answers import failure_of, is_refused, read_reply
+from sadik.client.answers import failure_of, is_refused
+from sadik.client.key_requests import read_reply
 from sadik.client.replies import ErrorReply
 from sadik.errors import (
     ClockError,

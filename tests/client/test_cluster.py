@@ -10,8 +10,8 @@ from collections.abc import Sequence
 import pytest
 
 from sadik.client import Client, Limits, Session
-from sadik.client.cluster import Cluster
 from sadik.client.routes import node_hint
+from sadik.env.backoff import jittered_ns
 from sadik.errors import InvalidRequest, Overloaded, Unavailable
 from sadik.kernels import digest
 from tests.client.fake_nodes import (
@@ -99,6 +99,28 @@ def test_reads_prefer_the_node_that_has_been_fastest():
                     await session.get(b"%d" % number)
                 assert [len(node.commands) for node in nodes] == [0, 10, 0]
                 assert pools[1].latency_s < 0.3
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("latencies_s", [(0.3, 0.4, 0.5), (0.001, 0.05, 0.05)])
+def test_reads_of_one_turn_go_to_one_replica(latencies_s):
+    """It runs them as one batch. Their number is no reason to ask a distant node in the next turn."""
+
+    async def scenario() -> None:
+        nodes = [FakeNode(nothing) for _ in range(3)]
+        async with fakes(*nodes):
+            lay_out(nodes)
+            async with client(nodes[0]) as session:
+                pools = {str(address): pool for address, pool in session._cluster._pools.items()}
+                for node, latency_s in zip(nodes, latencies_s, strict=True):
+                    await pools[node.address]._open(2)
+                    pools[node.address].latency_s = latency_s
+                first = asyncio.gather(*(session.get(b"%d" % number) for number in range(100)))
+                await asyncio.sleep(0)
+                await asyncio.gather(first, *(session.get(b"%d" % number) for number in range(100)))
+                is_near = latencies_s[1] < 2 * latencies_s[0]
+                assert [len(node.commands) for node in nodes] == ([100, 100, 0] if is_near else [200, 0, 0])
 
     asyncio.run(scenario())
 
@@ -435,9 +457,12 @@ def test_persistent_refusal_is_reported_as_not_applied(refusal, kind, monkeypatc
     async def scenario() -> None:
         async with FakeNode(lambda _: refusal) as node, client(node) as session:
             # No attempt begins near the deadline, because a late reply would make its outcome unknown.
-            now, pause_s = asyncio.get_running_loop().time, Cluster.pause_s
+            now = asyncio.get_running_loop().time
             last_s = now() + 0.5
-            monkeypatch.setattr(Cluster, "pause_s", lambda *given: pause_s(*given) if now() < last_s else 5)
+            monkeypatch.setattr(
+                "sadik.client.cluster.jittered_ns",
+                lambda *given: jittered_ns(*given) if now() < last_s else 5e9,
+            )
             with pytest.raises(kind) as caught:
                 await session.put(KEY, b"x", timeout_ms=5000)
             assert caught.value.maybe_applied is False

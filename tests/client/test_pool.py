@@ -53,7 +53,7 @@ def test_requests_wait_for_a_node_that_does_not_read():
             node.reads.clear()
             tasks = [asyncio.create_task(session.put(b"%d" % n, bytes(1 << 20))) for n in range(30)]
             (pool,) = session._cluster._pools.values()
-            transport = pool._connections[0]._transport
+            transport = pool._connections[0].transport
             await until(lambda: transport.get_write_buffer_size() > 1 << 16)
             for _ in range(20):
                 await asyncio.sleep(0)

@@ -8,9 +8,10 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 
 import pytest
+import redis
 
 from sadik.client import Client, Session, SyncClient
 from sadik.errors import Unavailable
@@ -30,6 +31,34 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def addresses(cluster: Cluster) -> list[str]:
     return [f"127.0.0.1:{node.resp_port}" for node in cluster.nodes]
+
+
+def test_many_clients_spread_their_reads(cluster):
+    """Each client sends the reads of a turn to one replica, but they do not all choose the same."""
+
+    def reads_by_node() -> list[int]:
+        return [
+            redis.Redis(port=node.resp_port).info("stats")["total_commands_processed"]
+            for node in cluster.nodes
+        ]
+
+    async def read(client: Client, task: int) -> None:
+        for number in range(40):
+            await client.get(f"{task}:{number}")
+
+    async def scenario() -> None:
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(Client(addresses(cluster))) for _ in range(12)]
+            await asyncio.gather(*(read(client, task) for client in clients for task in range(20)))
+
+    before = reads_by_node()
+    # The choice follows the measured latencies, so one short round may be uneven.
+    for _ in range(10):
+        asyncio.run(scenario())
+        reads = [after - earlier for earlier, after in zip(before, reads_by_node(), strict=True)]
+        if min(reads) > sum(reads) / 10:
+            break
+    assert min(reads) > sum(reads) / 10 >= 12 * 20 * 40 / 10
 
 
 def test_session_reads_its_writes_where_quorums_do_not(cluster):

@@ -24,6 +24,7 @@ def test_contexts_of_every_length_round_trip():
             assert text == reference.encode(entries, DIGEST, KEY, hint, flushed_at)
             for twin in native, reference:
                 assert twin.decode(text, DIGEST, KEY) == (entries, flushed_at)
+                assert twin.peek(text) == (dict(entries), flushed_at, hint)
                 for damaged in text[:-1], text + b"A", text + b"=", text[:-1] + bytes([text[-1] + 1]):
                     assert twin.decode(damaged, DIGEST, KEY) is None
 
@@ -33,6 +34,8 @@ def test_twins_agree_on_malformed_bodies_with_a_valid_mac(flags, numbers, tail):
     body = bytes([1, flags]) + b"".join(number.to_bytes(8, "little") for number in numbers) + tail
     text = to_text(body + mac(body, DIGEST, KEY))
     assert native.decode(text, DIGEST, KEY) == reference.decode(text, DIGEST, KEY)
+    for variant in text, text[:-1], text + b"=", text.replace(b"A", b"+"):
+        assert native.peek(variant) == reference.peek(variant)
 
 
 @given(st.binary(), st.none() | st.binary(), st.binary(), sets)

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from sadik.client import contexts, session
+from sadik.client import contexts, key_requests
 from sadik.client.cluster import Cluster
 from sadik.client.connection import Lost
 from sadik.node import node
@@ -20,7 +20,7 @@ def an_expired_key_is_a_stale_read() -> Iterator[None]:
     def compare(reply, seen, default_ttl_ms):
         return 0 if contexts.covers(reply.context, seen) else math.inf
 
-    with replaced(session, "stale_until_ms", compare):
+    with replaced(key_requests, "stale_until_ms", compare):
         yield
 
 
@@ -31,7 +31,7 @@ def a_key_with_a_ttl_is_never_stale() -> Iterator[None]:
     def compare(reply, seen, default_ttl_ms):
         return 0 if seen.has_ttl else contexts.stale_until_ms(reply, seen, default_ttl_ms)
 
-    with replaced(session, "stale_until_ms", compare):
+    with replaced(key_requests, "stale_until_ms", compare):
         yield
 
 

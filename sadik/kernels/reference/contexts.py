@@ -25,13 +25,21 @@ def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, cleare
     """
     if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
         raise ValueError("cannot encode context: too many entries, or invalid digest or key length")
+    body = _body(entries, hint, cleared_at)
+    return _to_text(body + blake3(digest + body, key=key).digest(8))
+
+
+def _body(entries: Entries, hint: int | None, cleared_at: int) -> bytes:
     numbers = (
         [hint] * (hint is not None)
         + [cleared_at] * bool(cleared_at)
         + [part for entry in entries for part in entry]
     )
-    body = struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(cleared_at), *numbers)
-    return urlsafe_b64encode(body + blake3(digest + body, key=key).digest(8)).rstrip(b"=")
+    return struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(cleared_at), *numbers)
+
+
+def _to_text(raw: bytes) -> bytes:
+    return urlsafe_b64encode(raw).rstrip(b"=")
 
 
 def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]], int] | None:
@@ -39,21 +47,30 @@ def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]
 
     The text must be exactly what ``encode`` produces for a valid clock.
     """
+    if (fields := peek(text)) is None or (len(digest), len(key)) != (16, 32):
+        return None
+    clock, cleared_at, hint = fields
+    entries = list(clock.items())
+    return (entries, cleared_at) if encode(entries, digest, key, hint, cleared_at) == text else None
+
+
+def peek(text: bytes) -> tuple[dict[int, int], int, int | None] | None:
+    """Return a context's clock, flush timestamp and hint, or None if it is malformed. Ignores the MAC."""
     try:
         raw = urlsafe_b64decode(text + b"==")
         numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]
         hint = numbers.pop(0) if raw[1] & 1 else None
         cleared_at = numbers.pop(0) if raw[1] & 2 else 0
-        clock = dict(zip(numbers[::2], numbers[1::2], strict=True))
-        entries = sorted(clock.items())
-        is_valid = (
-            (entries or cleared_at)
-            and all(clock.values())
-            and encode(entries, digest, key, hint, cleared_at) == text
-        )
+        clock = dict(sorted(zip(numbers[::2], numbers[1::2], strict=True)))
     except (ValueError, IndexError, struct.error):
         return None
-    return (entries, cleared_at) if is_valid else None
+    is_valid = (
+        (clock or cleared_at)
+        and len(clock) <= ENTRIES_MAX
+        and all(clock.values())
+        and _to_text(_body(list(clock.items()), hint, cleared_at) + raw[-8:]) == text
+    )
+    return (clock, cleared_at, hint) if is_valid else None
 
 
 def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:

@@ -48,8 +48,8 @@ class _Connection(Connection):
     """A connection that closes with a FIN, as client libraries do, so the node gets all that was sent."""
 
     def abort(self, reason: str) -> None:
-        if self._transport is not None:
-            self._transport.close()
+        if self.transport is not None:
+            self.transport.close()
         self._end(reason)
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
-from sadik.client.answers import read_reply
+from sadik.client.key_requests import read_reply
 from sadik.sim.clients.replies import outcome_of
 from sadik.sim.load import Client, Lag
 from sadik.sim.measurements import Load

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from sadik.client.answers import read_reply
 from sadik.client.connection import Lost
+from sadik.client.key_requests import read_reply
 from sadik.client.replies import ErrorReply, encode
 from sadik.settings import Address
 from sadik.sim.clients.changes import ChangeVerb, TypedRequest, command_of, draw_change, take_reply

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from sadik.client.cluster import Cluster, Operation
@@ -21,7 +20,6 @@ _REMOTE_RTT_S: Final = 0.01
 """Above this RTT, opening connections on demand would distort the latencies of a short run."""
 
 
-@dataclass(slots=True)
 class RoutedRequest(Operation):
     """An operation of a testbed's client.
 
@@ -76,7 +74,7 @@ class RoutedClient(Cluster):
         """Send a request, with retries. Returns the node that was asked last, and its reply."""
         if lost := await self.connect():
             return self._seeds[0], lost
-        await self.run([request], self.deadline(None))
+        await self.run_one(request, self.deadline(None))
         if request.reply is None and request.failure is not None:
             raise request.failure
         return request.tried[-1], request.reply

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import ssl
 from typing import Any
 
 from sadik.env.names import HostNames
@@ -47,7 +46,7 @@ class ProgramNetwork(Network):
 class SimulatedNames(HostNames):
     """Passes host names to the simulated network, because a look-up needs a thread."""
 
-    async def connect(self, factory: Factory, address: Address, tls: ssl.SSLContext | None = None) -> None:
+    async def connect(self, factory: Factory, address: Address) -> None:
         await asyncio.get_running_loop().create_connection(factory, address.host, address.port)
 
 

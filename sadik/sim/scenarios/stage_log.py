@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Sequence
 
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.client.answers import read_reply
+from sadik.client.key_requests import read_reply
 from sadik.sim.clients.client import OperationJournal
 from sadik.sim.history import (
     Fault,

@@ -1,0 +1,35 @@
+cimport cython
+
+
+@cython.final
+cdef class _Socket:
+    cdef readonly object connection
+    cdef readonly bint is_borrowed
+    cdef object _protocol, _descriptor, _poll
+
+    cdef bytes write(self, bytes data)
+    cdef bint wait(self, double timeout_s) except -1
+    cdef bint read(self) except -1
+
+
+@cython.final
+cdef class _Call:
+    cdef _Socket socket
+    cdef double until
+    cdef bint writes
+
+
+@cython.final
+cdef class BlockingCalls:
+    cdef object _loop, _lock
+    cdef dict _sockets
+    cdef _Call _starting
+
+    @cython.locals(call=_Call)
+    cpdef run(self, work)
+    cdef _start(self, _Call call, work)
+    @cython.locals(call=_Call, socket=_Socket)
+    cpdef bint borrow(self, connection, double until, bint writes) except -1
+    @cython.locals(left_s=double)
+    cdef _receive(self, _Call call, answer)
+    cdef _give_back(self, _Call call)

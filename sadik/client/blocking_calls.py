@@ -1,0 +1,205 @@
+"""Runs the coroutine of a blocking call in the caller's thread, so most calls need no thread switch.
+
+1. The caller takes the lock of the ``SharedLoop``, and starts the coroutine.
+2. If that sends a request on an idle connection, the caller *borrows* the connection: the loop stops
+   reading its socket. The caller writes the request, waits for the socket without the lock, and reads
+   the reply.
+3. The caller resumes the coroutine, which usually returns.
+
+A coroutine that needs anything else, such as a new connection, a retry or more time, continues as a task
+of the loop. So only the loop handles timeouts and failures.
+
+The loop reclaims a socket only when it wakes, so consecutive calls do not register it again each time.
+
+This module is compiled (``blocking_calls.pxd``).
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import threading
+from asyncio import _get_running_loop, _set_running_loop
+from collections.abc import Coroutine
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from sadik.errors import Unavailable
+
+if TYPE_CHECKING:
+    from asyncio import Transport
+
+    class Connection(Protocol):
+        """What a call needs of a ``connection.Connection``."""
+
+        socket: Transport
+        transport: Transport
+        requests: Any
+
+        def take_unsent(self) -> bytes: ...
+        def data_received(self, data: bytes) -> None: ...
+        def abort(self, reason: str) -> None: ...
+
+
+_BORROW_S: Final = 0.02
+"""How long a caller waits for its reply before the loop takes over."""
+_READ_BYTES: Final = 64 * 1024
+
+
+class _Socket:
+    """The socket of a connection, while the loop does not read it."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.is_borrowed = False
+        self._protocol: Any = connection.socket.get_protocol()
+        """The connection, or the TLS layer below it."""
+        self._descriptor = connection.socket.get_extra_info("socket").fileno()
+        self._poll = select.poll()
+        self._poll.register(self._descriptor, select.POLLIN)
+
+    def write(self, data: bytes) -> bytes:
+        """Write as much as possible without the transport, and return the rest.
+
+        The transport would take an error of a signal handler for one of the socket.
+        """
+        if self._protocol is not self.connection:
+            return data
+        try:
+            return data[os.write(self._descriptor, data) :]
+        except (BlockingIOError, ConnectionError):
+            return data
+
+    def wait(self, timeout_s: float) -> bool:
+        """Whether input arrives within this time. Needs no lock."""
+        return bool(self._poll.poll(timeout_s * 1000))
+
+    def read(self) -> bool:
+        """Pass the input to the protocol, as the loop would. Returns False if the connection has ended."""
+        # The descriptor of a closed socket may belong to another file by now.
+        if self.connection.socket.is_closing():
+            return False
+        try:
+            if self._protocol is self.connection:
+                if size := len(data := os.read(self._descriptor, _READ_BYTES)):
+                    self._protocol.data_received(data)
+            elif size := os.readv(self._descriptor, [self._protocol.get_buffer(-1)]):
+                self._protocol.buffer_updated(size)
+        except BlockingIOError:
+            return True
+        except OSError as error:
+            if error.errno is None:
+                # A signal handler has raised it.
+                raise
+            self.connection.abort(f"was lost: {error}")
+            return False
+        if not size:
+            self.connection.abort("closed the connection")
+        return size > 0
+
+
+class _Call:
+    """A blocking call.
+
+    Attributes:
+        socket: The socket that it has borrowed, if any.
+        until: The time at which it gives that back at the latest.
+        writes: Its request is a write.
+    """
+
+    def __init__(self) -> None:
+        self.socket: _Socket | None = None
+        self.until, self.writes = 0.0, False
+
+
+class BlockingCalls:
+    """The blocking calls of one ``SharedLoop``, and the sockets that they have taken from it."""
+
+    def __init__(self, loop: Any, lock: threading.RLock) -> None:
+        self._loop, self._lock = loop, lock
+        self._sockets: dict[Connection, _Socket] = {}
+        self._starting: _Call | None = None
+        """The call whose coroutine runs its first step now."""
+
+    def run(self, work: Coroutine[Any, Any, object]) -> Any:
+        """Run a coroutine, and return its result."""
+        call, outer_loop = _Call(), _get_running_loop()
+        try:
+            _set_running_loop(self._loop)
+            with self._lock:
+                awaited = self._start(call, work)
+                if call.socket is None:
+                    return self._loop.finish(work, awaited)
+            self._receive(call, awaited)
+            with self._lock:
+                self._give_back(call)
+                if awaited.done():
+                    awaited = work.send(None)
+                return self._loop.finish(work, awaited)
+        except StopIteration as end:
+            return end.value
+        except (AttributeError, RuntimeError):
+            if not self._loop.is_closed():
+                raise
+            # A signal handler has closed the loop and its transports while this call used them.
+            raise Unavailable("the client was closed during the call", maybe_applied=call.writes) from None
+        finally:
+            _set_running_loop(outer_loop)
+            if call.socket is not None:
+                # An interrupt may have come between reading and parsing, so later replies cannot be trusted.
+                with self._lock:
+                    call.socket.connection.abort("was closed after an interrupt")
+                    self._give_back(call)
+
+    def _start(self, call: _Call, work: Coroutine[Any, Any, object]) -> Any:
+        """Run a coroutine until it waits, and send its request. Returns what it waits for."""
+        interrupted, self._starting = self._starting, call
+        try:
+            awaited = work.send(None)
+        finally:
+            self._starting = interrupted
+        if call.socket is not None:
+            # If the node has closed the idle connection, a write must stay unsent, so that it can be retried.
+            if call.writes and call.socket.wait(0):
+                call.socket.read()
+            connection = call.socket.connection
+            if (data := connection.take_unsent()) and (rest := call.socket.write(data)):
+                connection.transport.write(rest)
+        return awaited
+
+    def borrow(self, connection: Connection, until: float, writes: bool) -> bool:
+        """Offer an idle connection to the call that is queuing a request. Returns whether it is taken."""
+        call, socket = self._starting, self._sockets.get(connection)
+        if call is None or call.socket is not None or not self._loop.is_asleep:
+            return False
+        if connection.socket.is_closing() if socket is None else socket.is_borrowed:
+            return False
+        call.socket = socket or _Socket(connection)
+        call.socket.is_borrowed, call.until, call.writes = True, min(until, monotonic() + _BORROW_S), writes
+        if socket is None:
+            self._sockets[connection] = call.socket
+            connection.socket.pause_reading()
+        return True
+
+    def _receive(self, call: _Call, answer: Any) -> None:
+        """Read the borrowed socket until the future ``answer`` is done, or the time is over."""
+        assert call.socket is not None
+        while not answer.done() and (left_s := call.until - monotonic()) > 0 and call.socket.wait(left_s):
+            with self._lock:
+                # The loop delivers the replies of other callers, because no interrupt can hit its thread.
+                if len(call.socket.connection.requests) > 1 or not call.socket.read():
+                    return
+
+    def _give_back(self, call: _Call) -> None:
+        assert call.socket is not None
+        call.socket.is_borrowed = False
+        if call.socket.connection.requests:
+            self._loop.wake()
+        call.socket = None
+
+    def reclaim_sockets(self) -> None:
+        """Let the loop read all sockets again that are not borrowed now."""
+        for socket in list(self._sockets.values()):
+            if not socket.is_borrowed:
+                del self._sockets[socket.connection]
+                socket.connection.socket.resume_reading()

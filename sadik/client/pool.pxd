@@ -1,0 +1,32 @@
+cimport cython
+
+from sadik.client.connection cimport Connection, PendingRequest
+
+
+@cython.final
+cdef class Pool:
+    cdef readonly object address
+    cdef public object site
+    cdef public Py_ssize_t in_flight, failures
+    cdef public double latency_s, _backoff_until
+    cdef readonly list _connections
+    cdef object _greeting, _limits, _names, _queued, _opening, _timer
+    cdef double _attempt_timeout_s, _heard_at, _busy_since, _timer_due
+    cdef Py_ssize_t _granted
+    cdef bint _retired
+    cdef dict _shared
+
+    cpdef bint shunned(self, double now) except -1
+    @cython.locals(busy=Py_ssize_t, connection=Connection)
+    cpdef double read_cost(self) except -1
+    @cython.locals(pending=PendingRequest)
+    cdef _send(self, Connection connection, bytes request, double until, bint writes, bint pipelined)
+    cpdef _on_reply(self, PendingRequest request, double now)
+    cdef double _due(self, PendingRequest request, Connection connection) except? -1
+    cdef _wake_at(self, double due)
+    cdef bint _has_slot(self) except -1
+    cdef _grant_slots(self)
+    @cython.locals(shared=Connection)
+    cdef Connection _open_pipeline(self, bint writes)
+    @cython.locals(connection=Connection)
+    cdef Connection _ready_connection(self, bint writes, bint pipelined)

@@ -1,0 +1,155 @@
+"""The event loop of a ``SyncClient``, whose thread shares the work with the threads that call the client.
+
+One lock protects the loop and all state of its client. The loop's thread holds it, except while it waits for
+events. Meanwhile a caller may take it, and run a coroutine in its own thread (``blocking_calls.py``).
+Whatever that coroutine schedules wakes the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+import threading
+import time
+import types
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, Final, TypeVar
+
+from sadik.client.blocking_calls import BlockingCalls
+from sadik.errors import InvalidRequest
+
+_Result = TypeVar("_Result")
+
+NOT_OPEN: Final = "the client is not open; use `with` or call open()"
+
+
+async def enter_task() -> None:
+    """Continue in a task, which timeouts and task groups need. A blocking call starts without one."""
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, SharedLoop) and loop.is_asleep:
+        await asyncio.sleep(0)
+
+
+class SharedLoop(asyncio.SelectorEventLoop):
+    """An event loop that releases its lock while it waits. Its thread calls ``serve``.
+
+    Attributes:
+        is_asleep: The loop's thread does not hold the lock, so the code that runs now is a caller's.
+        calls: Runs the coroutines of callers.
+    """
+
+    time = staticmethod(time.monotonic)
+
+    def __init__(self) -> None:
+        # A signal handler may call the client while its thread holds the lock.
+        self._lock = threading.RLock()
+        self._is_stopped = False
+        self.is_asleep = True
+        self.calls = BlockingCalls(self, self._lock)
+        super().__init__(_Selector(self._sleep))
+        # Debug mode refuses calls from other threads.
+        self.set_debug(False)
+
+    def serve(self) -> None:
+        """Run the loop until ``shut_down``, and close it."""
+        with self._lock:
+            self.is_asleep = False
+            self.run_forever()
+            self.close()
+
+    def _sleep(self, wait: Callable[[], object]) -> None:
+        self.is_asleep = True
+        self._lock.release()
+        try:
+            wait()
+        finally:
+            self._lock.acquire()
+            self.is_asleep = False
+        self.calls.reclaim_sockets()
+
+    def call_soon(self, *arguments: Any, **named: Any) -> asyncio.Handle:  # type: ignore[override]
+        schedule = self.call_soon_threadsafe if self.is_asleep else super().call_soon
+        return schedule(*arguments, **named)
+
+    def call_at(self, *arguments: Any, **named: Any) -> asyncio.TimerHandle:  # type: ignore[override]
+        self.wake()
+        return super().call_at(*arguments, **named)
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if self.is_asleep and "transport" in context and "exception" in context:
+            # A transport has caught the error of a signal handler, which is meant for the caller.
+            raise context["exception"]
+        super().call_exception_handler(context)
+
+    def wake(self) -> None:
+        if self.is_asleep:
+            self.call_soon_threadsafe(lambda: None)
+
+    def finish(self, work: Coroutine[Any, Any, _Result], awaited: object = None) -> _Result:
+        """Continue a coroutine as a task, and return its result. An interrupt of the caller cancels it.
+
+        The caller holds the lock, which is released until the task is done.
+
+        Args:
+            awaited: What the coroutine has yielded last.
+        """
+        if self._is_stopped:
+            work.close()
+            raise InvalidRequest(NOT_OPEN)
+
+        async def remainder() -> _Result:
+            return await _resume(work, awaited)
+
+        ended = threading.Condition(self._lock)
+        task = self.create_task(remainder())
+        task.add_done_callback(lambda _: ended.notify())
+        try:
+            ended.wait_for(task.done)
+            return task.result()
+        finally:
+            task.cancel()
+            # The task holds its error, whose traceback holds this frame.
+            del task
+
+    def shut_down(self) -> None:
+        """Let all tasks end, and stop the loop."""
+
+        async def stop() -> None:
+            while others := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(others)
+            self._is_stopped = True
+            # One more turn wakes the callers of these tasks.
+            self.call_soon(self.stop)
+
+        with self._lock:
+            self.finish(stop())
+
+
+class _Selector(selectors.DefaultSelector):
+    """A selector that waits inside a call of ``sleep``."""
+
+    def __init__(self, sleep: Callable[[Callable[[], object]], None]) -> None:
+        super().__init__()
+        self._sleep = sleep
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        select_events = super().select
+        self._sleep(lambda: select_events(timeout))
+        # Callers may have read or borrowed sockets meanwhile, so the events of the wait are outdated.
+        return select_events(0)
+
+
+@types.coroutine
+def _resume(work: Coroutine[Any, Any, _Result], awaited: object) -> Generator[object, None, _Result]:
+    """Like ``await work``, for a coroutine that has already started and has yielded ``awaited``."""
+    try:
+        while True:
+            try:
+                yield awaited
+            except asyncio.CancelledError as cancelled:
+                awaited = work.throw(cancelled)
+            else:
+                awaited = work.send(None)
+    except StopIteration as end:
+        result: _Result = end.value
+        return result
