@@ -38,7 +38,7 @@ SEEDS ?=
 MINUTES ?= $(if $(SEEDS),,10)
 PYTEST_OPTIONS ?=
 
-.PHONY: help build kernels compile-all compile-kernels tools apps run wheels test check audit bench results debug test-all test-versions torture campaign mutants docs findings clean
+.PHONY: help build kernels compile-all compile-kernels tools apps run wheels test check audit bench results debug test-all test-versions test-arm64 torture campaign mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
@@ -49,6 +49,7 @@ help:
 	@echo 'make test     a short suite that covers every component (TESTS="tests/api -k scan": these tests instead)'
 	@echo 'make test-all all tests on the full build: also comparisons with Redis, seeds, real processes and applications'
 	@echo 'make test-versions  build and test with the lowest declared versions, and with the newest Python (ARGS=lowest, ARGS=newest)'
+	@echo 'make test-arm64  the kernel tests and a mixed cluster on emulated arm64; needs Debian (TESTS=tests/storage: these instead)'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
 	@echo 'make bench    the four hot paths, then micro benchmarks and what grows with the data (TESTS=benchmarks/hot_paths)'
@@ -154,6 +155,9 @@ test-all: apps
 
 test-versions:
 	$(PYTHON) -m tests.version_bounds $(ARGS)
+
+test-arm64: tools
+	$(BIN)/python -m tests.arm64 $(TESTS)
 
 # mypy runs beside the rules of the tree.
 check: tools

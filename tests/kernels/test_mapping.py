@@ -42,8 +42,9 @@ def test_an_invalid_length_or_descriptor_raises(twin: ModuleType, tmp_path: Path
 def test_unreferenced_maps_are_unmapped(twin: ModuleType, tmp_path: Path) -> None:
     """A leaked map would keep its address range, and its file's disk space even after a deletion."""
     fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)
+    # The maps are small, because qemu-user never frees its 6 MB of page metadata for each mapped GiB.
     for _ in range(1000):
-        twin.map_file(fd, 1 << 30)
+        twin.map_file(fd, 1 << 20)
     mapped = sum(str(tmp_path) in line for line in Path("/proc/self/maps").read_text().splitlines())
     os.close(fd)
     assert mapped <= 1

@@ -135,6 +135,7 @@ class ClusterNode:
         name: The node's id. A node without one gets no identity options, and new ports at each start.
         host: Address on which the node listens.
         wrapper: A command that runs the node's command, for example in another network namespace.
+        python: The interpreter.
         module: The Python module to run.
         tree: Root of the source tree to run; None for the tree under test.
         secret: The bearer token for HTTP requests to the node.
@@ -151,6 +152,7 @@ class ClusterNode:
     seeds: Sequence[str] = ()
     options: list[str] = field(default_factory=list)
     wrapper: Sequence[str] = ()
+    python: str = sys.executable
     module: str = "sadik.cli.node"
     tree: Path | None = None
     secret: str = ""
@@ -183,7 +185,7 @@ class ClusterNode:
     def start(self, *, wait: bool = True) -> ClusterNode:
         """Start or restart the process. Waits for its ready line unless ``wait`` is False."""
         assert not self.running, f"{self.name} runs already"
-        command = [*self.wrapper, sys.executable, "-m", self.module, *self.arguments()]
+        command = [*self.wrapper, self.python, "-m", self.module, *self.arguments()]
         if self.process is None and self.tree is None:
             # A first start has no former cluster to wait for. Earlier releases lack the option.
             command += ["--rejoin-wait-ms", "0"]
