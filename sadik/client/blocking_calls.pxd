@@ -30,6 +30,4 @@ cdef class BlockingCalls:
     cdef _start(self, _Call call, work)
     @cython.locals(call=_Call, socket=_Socket)
     cpdef bint borrow(self, connection, double until, bint writes) except -1
-    @cython.locals(left_s=double)
-    cdef _receive(self, _Call call, answer)
     cdef _give_back(self, _Call call)

@@ -130,12 +130,16 @@ class BlockingCalls:
                 awaited = self._start(call, work)
                 if call.socket is None:
                     return self._loop.finish(work, awaited)
-            self._receive(call, awaited)
-            with self._lock:
-                self._give_back(call)
-                if awaited.done():
-                    awaited = work.send(None)
-                return self._loop.finish(work, awaited)
+            while True:
+                has_input = call.socket.wait(max(call.until - monotonic(), 0.0))
+                with self._lock:
+                    # The loop delivers the replies of other callers, because no interrupt hits its thread.
+                    is_alone = len(call.socket.connection.requests) == 1
+                    may_continue = has_input and is_alone and call.socket.read()
+                    is_answered = awaited.done()
+                    if is_answered or not may_continue or monotonic() >= call.until:
+                        self._give_back(call)
+                        return self._loop.finish(work, work.send(None) if is_answered else awaited)
         except StopIteration as end:
             return end.value
         except (AttributeError, RuntimeError):
@@ -180,15 +184,6 @@ class BlockingCalls:
             self._sockets[connection] = call.socket
             connection.socket.pause_reading()
         return True
-
-    def _receive(self, call: _Call, answer: Any) -> None:
-        """Read the borrowed socket until the future ``answer`` is done, or the time is over."""
-        assert call.socket is not None
-        while not answer.done() and (left_s := call.until - monotonic()) > 0 and call.socket.wait(left_s):
-            with self._lock:
-                # The loop delivers the replies of other callers, because no interrupt can hit its thread.
-                if len(call.socket.connection.requests) > 1 or not call.socket.read():
-                    return
 
     def _give_back(self, call: _Call) -> None:
         assert call.socket is not None

@@ -1,6 +1,7 @@
 cimport cython
 
 from sadik.client.pool cimport Pool
+from sadik.client.routes cimport Routes
 
 
 cdef class Operation:
@@ -10,7 +11,8 @@ cdef class Operation:
 
 
 cdef class Cluster:
-    cdef readonly object limits, _refresh_requested, _routes
+    cdef readonly object limits, _refresh_requested
+    cdef readonly Routes _routes
     cdef readonly dict _pools
     cdef readonly list _seeds, _usable
     cdef public object ttl_ms_min, _entropy
@@ -23,5 +25,5 @@ cdef class Cluster:
     cdef _check_open(self)
     cpdef _record_reply(self, Operation operation, reply, until)
     cpdef Pool _choose(self, Operation operation)
-    @cython.locals(pool=Pool, best=Pool, cost=double, least=double)
+    @cython.locals(routes=Routes, pool=Pool, best=Pool, cost=double, least=double)
     cdef Pool _best_preferred(self, Operation operation, bint is_local, double now)

@@ -21,10 +21,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
+from asyncio import get_running_loop
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from sadik.client.answers import MAYBE_APPLIED, failure_of, is_refused
@@ -172,7 +173,7 @@ class Cluster:
         """
         if self._loop is None or self._loop.is_closed():
             return False
-        if self._loop is not asyncio.get_running_loop():
+        if self._loop is not get_running_loop():
             raise InvalidRequest(
                 "the client is open in another event loop; create one client per loop, or use "
                 "`SyncClient`, which accepts calls from any thread"
@@ -215,7 +216,7 @@ class Cluster:
         if self._is_own_loop():
             raise InvalidRequest("the client is already open")
         self._reset()
-        loop = self._loop = asyncio.get_running_loop()
+        loop = self._loop = get_running_loop()
         until = loop.time() + self.limits.timeout_ms / 1000
         failures = 0
         best_reason = ""
@@ -260,7 +261,7 @@ class Cluster:
         length_ms = self.limits.timeout_ms if timeout_ms is None else timeout_ms
         if not (isinstance(length_ms, (int, float)) and length_ms >= 1):
             raise InvalidRequest(f"timeout_ms must be a positive number of milliseconds, not {length_ms!r}")
-        return asyncio.get_running_loop().time() + length_ms / 1000
+        return get_running_loop().time() + length_ms / 1000
 
     async def run_one(self, operation: Operation, until: float) -> None:
         """Run an operation, with retries, until it has a reply or a failure.
@@ -288,7 +289,7 @@ class Cluster:
 
     async def _retry(self, operations: Sequence[Operation], until: float) -> None:
         """Repeat the failed operations that may be repeated, until they succeed or the time is over."""
-        loop, pauses = asyncio.get_running_loop(), 0
+        loop, pauses = get_running_loop(), 0
         while (operations := [*filter(self._should_retry, operations)]) and self.is_open:
             pause_s = 0.0
             if any(map(self._needs_pause, operations)):
@@ -342,7 +343,7 @@ class Cluster:
         if not isinstance(reply, (Lost, ErrorReply)):
             operation.reply, operation.failure = reply, None
             return
-        late = asyncio.get_running_loop().time() >= until
+        late = get_running_loop().time() >= until
         if late and isinstance(reply, Lost) and not reply.sent and operation.failure is not None:
             # This attempt had no time, so the error of the previous one is kept.
             return
@@ -379,7 +380,7 @@ class Cluster:
 
     def _choose(self, operation: Operation) -> Pool:
         """The best healthy and untried preferred node, or else any node that can forward the request."""
-        now = asyncio.get_running_loop().time()
+        now = get_running_loop().time()
         if len(operation.tried) >= len(self._pools):
             operation.tried.clear()
         is_local = self._routes is not None and (
@@ -391,7 +392,7 @@ class Cluster:
         if (routes := self._routes) is None:
             return None
         is_for_leader = self.is_strong and not operation.may_be_stale
-        best, least = None, math.inf
+        best, least = None, inf
         for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
             pool = self._usable[number]
             if (
@@ -452,7 +453,7 @@ class Cluster:
                 async with asyncio.timeout(self.limits.refresh_interval_ms / 1000):
                     await self._follow_changes()
             self._refresh_requested.clear()
-            until = asyncio.get_running_loop().time() + self.limits.timeout_ms / 1000
+            until = get_running_loop().time() + self.limits.timeout_ms / 1000
             try:
                 reason = await self._refresh(until)
             except InvalidRequest as refused:
@@ -488,7 +489,7 @@ class Cluster:
             InvalidRequest: A node refuses the log-in or the bucket.
         """
         reason: str | None = None
-        now = asyncio.get_running_loop().time()
+        now = get_running_loop().time()
         pools = list(self._pools.values()) if self._routes is None else self._shuffled(self._pools.values())
         request = encode([b"SADIK.LAYOUT", tag.encode()] if tag else [b"SADIK.LAYOUT"])
         unusable = {*pools} - {*self._usable}

@@ -26,13 +26,10 @@ This module is compiled (``contexts.pxd``).
 
 from __future__ import annotations
 
-import math
 from collections import OrderedDict
-from collections.abc import Mapping
+from math import inf
 from operator import itemgetter
 from typing import Final
-
-import msgspec
 
 from sadik.causality import context as format_
 from sadik.client.answers import Reply
@@ -43,7 +40,7 @@ DEFAULT_TTL: Final = 0
 """Stands for the expiry time of a value that was written with the bucket's default TTL."""
 
 
-class SeenValue(msgspec.Struct, frozen=True, gc=False):
+class SeenValue:
     """A live value of a key. Both times are Unix milliseconds.
 
     Attributes:
@@ -52,33 +49,31 @@ class SeenValue(msgspec.Struct, frozen=True, gc=False):
         entries: The vector clock of the reply that returned the value. One of its entries covers the value.
     """
 
-    written_ms: int
-    expires_ms: float
-    entries: Mapping[int, int]
+    def __init__(self, written_ms: int, expires_ms: float, entries: dict[int, int]) -> None:
+        self.written_ms, self.expires_ms, self.entries = written_ms, expires_ms, entries
 
 
-class Seen(msgspec.Struct, frozen=True, gc=False):
-    """The writes of a key that a session has seen.
+class Seen:
+    """The writes of a key that a session has seen. It is never changed.
 
     Attributes:
-        entries: The vector clock: the latest timestamp of each actor. Never mutated.
+        entries: The vector clock: the latest timestamp of each actor.
         cleared_at: The context's flush timestamp or purge cutoff (``causality/context.py``), or 0.
         values: The live values that the entries cover.
         has_ttl: Whether the key has had a TTL.
     """
 
-    entries: Mapping[int, int]
-    cleared_at: int = 0
-    values: tuple[SeenValue, ...] = ()
-    has_ttl: bool = False
+    def __init__(
+        self,
+        entries: dict[int, int],
+        cleared_at: int = 0,
+        values: tuple[SeenValue, ...] = (),
+        has_ttl: bool = False,
+    ) -> None:
+        self.entries, self.cleared_at, self.values, self.has_ttl = entries, cleared_at, values, has_ttl
 
 
 NOTHING: Final = Seen({})
-
-
-class _KeyContext(msgspec.Struct, frozen=True, gc=False):
-    context: bytes
-    seen: Seen
 
 
 class Contexts:
@@ -86,7 +81,8 @@ class Contexts:
 
     def __init__(self, keys_max: int) -> None:
         self._keys_max = keys_max
-        self._known: OrderedDict[bytes, _KeyContext] = OrderedDict()
+        self._known: OrderedDict[bytes, tuple[bytes, Seen]] = OrderedDict()
+        """The latest context of each key, and all that the session has seen of it."""
 
     def __len__(self) -> int:
         return len(self._known)
@@ -97,12 +93,12 @@ class Contexts:
         if known is None:
             return b""
         self._known.move_to_end(key)
-        return known.context
+        return known[0]
 
     def seen(self, key: bytes) -> Seen:
         """The writes that a read of ``key`` must show if it starts now."""
         known = self._known.get(key)
-        return NOTHING if known is None else known.seen
+        return NOTHING if known is None else known[1]
 
     def on_read(self, key: bytes, reply: Reply, before: Seen) -> None:
         """Keep the result of a read that is not stale, unless the session has seen more by now.
@@ -143,7 +139,7 @@ class Contexts:
             self._known.pop(key, None)
 
     def _keep(self, key: bytes, context: bytes, seen: Seen) -> None:
-        self._known[key] = _KeyContext(context, seen)
+        self._known[key] = context, seen
         self._known.move_to_end(key)
         if len(self._known) > self._keys_max:
             self._known.popitem(last=False)
@@ -165,7 +161,7 @@ def stale_until_ms(reply: Reply, seen: Seen, default_ttl_ms: int) -> float:
         return 0
     observed = seen_in(reply)
     if not seen.has_ttl or _lacks_flush(observed, seen) or _shows_removed_value(observed, seen):
-        return math.inf
+        return inf
     expiry_times = [
         value.written_ms + default_ttl_ms if value.expires_ms == DEFAULT_TTL else value.expires_ms
         for value in _missing_values(observed, seen)
@@ -248,8 +244,7 @@ def seen_in(reply: Reply) -> Seen:
     """The writes that a read shows."""
     seen = seen_by(reply.context)
     values = [
-        SeenValue(sibling.stamp_ms, sibling.expires_at_ms or math.inf, seen.entries)
-        for sibling in reply.siblings
+        SeenValue(sibling.stamp_ms, sibling.expires_at_ms or inf, seen.entries) for sibling in reply.siblings
     ]
     return _with_values(seen, values)
 
@@ -262,7 +257,7 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
     # The reply has only a context, whose newest entry is taken for the write.
     timestamp, actor = max([(timestamp, actor) for actor, timestamp in seen.entries.items()])
     written_ms = stamp_ms(timestamp)
-    expires_ms = DEFAULT_TTL if _is_ephemeral(actor) else math.inf
+    expires_ms = DEFAULT_TTL if _is_ephemeral(actor) else inf
     if ttl_ms is not None:
         expires_ms = written_ms + ttl_ms
     return _with_values(seen, [SeenValue(written_ms, expires_ms, seen.entries)])
@@ -271,7 +266,7 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
 def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:
     has_ttl = False
     for value in values:
-        has_ttl |= value.expires_ms < math.inf
+        has_ttl |= value.expires_ms < inf
     for actor in seen.entries:
         has_ttl |= _is_ephemeral(actor)
     return Seen(seen.entries, seen.cleared_at, tuple(values), has_ttl)
@@ -284,7 +279,8 @@ def _is_ephemeral(actor: int) -> bool:
 
 def seen_by(context: bytes) -> Seen:
     """The writes that a context covers; none for an unknown format."""
-    return _parse(context) or NOTHING
+    seen = _parse(context)
+    return NOTHING if seen is None else seen
 
 
 def _parse(context: bytes) -> Seen | None:

@@ -1,4 +1,7 @@
-"""The client's routing table, from SADIK.LAYOUT: the primaries of each partition, and their addresses."""
+"""The client's routing table, from SADIK.LAYOUT: the primaries of each partition, and their addresses.
+
+This module is compiled (``routes.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -88,28 +91,6 @@ class Routes:
             0.6.0.
         ttl_ms: The bucket's default TTL; None without one, and before version 0.7.0.
     """
-
-    __slots__ = (
-        "_assignment",
-        "_has_hash",
-        "_hasher",
-        "_partition",
-        "_placement",
-        "_shift",
-        "_width",
-        "cluster",
-        "has_resolver",
-        "is_local",
-        "is_strong",
-        "node_count",
-        "nodes",
-        "partitions",
-        "preferred",
-        "site",
-        "tag",
-        "ttl_ms",
-        "version",
-    )
 
     def __init__(
         self,

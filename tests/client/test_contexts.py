@@ -31,6 +31,10 @@ def context_for(seen: dict[int, int]) -> bytes:
     return context_of(KEY, *sorted(seen.items()))
 
 
+def clock(seen: Seen) -> tuple[dict[int, int], int]:
+    return seen.entries, seen.cleared_at
+
+
 def read(contexts: Contexts, key: bytes, context: bytes) -> None:
     contexts.on_read(key, Reply((), context), NOTHING)
 
@@ -49,16 +53,16 @@ def test_covers_agrees_with_merge(later, earlier):
 
 def test_entries_are_found_with_and_without_a_hint():
     """The hint is not part of what was seen."""
-    assert seen_by(context_of(KEY, (1, 2), (3, 4))) == Seen({1: 2, 3: 4})
-    assert seen_by(context_of(KEY, (1, 2), (3, 4), hint=7)) == Seen({1: 2, 3: 4})
-    assert seen_by(b"") == NOTHING
+    assert clock(seen_by(context_of(KEY, (1, 2), (3, 4)))) == clock(Seen({1: 2, 3: 4}))
+    assert clock(seen_by(context_of(KEY, (1, 2), (3, 4), hint=7))) == clock(Seen({1: 2, 3: 4}))
+    assert clock(seen_by(b"")) == clock(NOTHING)
 
 
 def test_context_in_an_unknown_format_is_not_checked():
     """Nodes may be newer than their clients, so reads continue without the staleness check."""
     for unknown in (b"!", b"AgAA", b"AQ", context_of(KEY, (1, 2))[:-3], b"AQ" + b"_" * 30):
         assert covers(unknown, Seen({1: 2})) is True
-        assert seen_by(unknown) == NOTHING
+        assert clock(seen_by(unknown)) == clock(NOTHING)
 
 
 def test_empty_context_covers_nothing_that_was_seen():
@@ -71,7 +75,7 @@ def test_context_need_not_cover_flushed_events():
     """Events up to ``cleared_at`` are gone permanently, but later ones must still be covered."""
     for known in ((), ((1, 9),)):
         context = context_of(KEY, *known, cleared_at=7)
-        assert seen_by(context) == Seen(dict(known), 7)
+        assert clock(seen_by(context)) == clock(Seen(dict(known), 7))
         assert covers(context, Seen({1: 5, 2: 7})) is True
         assert covers(context, Seen({2: 8})) is False
 
@@ -82,7 +86,7 @@ def test_replica_that_has_missed_a_flush_is_stale():
     read(contexts, KEY, context_of(KEY, cleared_at=7))
     assert covers(context_of(KEY, (1, 5)), contexts.seen(KEY)) is False
     write(contexts, KEY, context_of(KEY, (1, 9)))
-    assert contexts.seen(KEY) == Seen({1: 9}, 7)
+    assert clock(contexts.seen(KEY)) == clock(Seen({1: 9}, 7))
 
 
 def test_full_context_may_lack_only_the_oldest_entries():
