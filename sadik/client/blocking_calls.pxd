@@ -5,6 +5,7 @@ cimport cython
 cdef class _Socket:
     cdef readonly object connection
     cdef readonly bint is_borrowed
+    cdef readonly double until
     cdef object _protocol, _descriptor, _poll
 
     cdef bytes write(self, bytes data)
@@ -15,7 +16,6 @@ cdef class _Socket:
 @cython.final
 cdef class _Call:
     cdef _Socket socket
-    cdef double until
     cdef bint writes
 
 
@@ -27,6 +27,8 @@ cdef class BlockingCalls:
 
     @cython.locals(call=_Call)
     cpdef run(self, work)
+    @cython.locals(socket=_Socket)
+    cdef _run(self, _Call call, work)
     cdef _start(self, _Call call, work)
     @cython.locals(call=_Call, socket=_Socket)
     cpdef bint borrow(self, connection, double until, bint writes) except -1

@@ -24,7 +24,7 @@ from collections.abc import Coroutine
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from sadik.errors import Unavailable
+from sadik.errors import InvalidRequest, Unavailable
 
 if TYPE_CHECKING:
     from asyncio import Transport
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     class Connection(Protocol):
         """What a call needs of a ``connection.Connection``."""
 
-        socket: Transport
+        tcp_transport: Transport
         transport: Transport
         requests: Any
 
@@ -47,21 +47,25 @@ _READ_BYTES: Final = 64 * 1024
 
 
 class _Socket:
-    """The socket of a connection, while the loop does not read it."""
+    """The socket of a connection, while the loop does not read it.
+
+    Attributes:
+        until: The time at which its borrower stops waiting for it.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self.is_borrowed = False
-        self._protocol: Any = connection.socket.get_protocol()
+        self.is_borrowed, self.until = False, 0.0
+        self._protocol: Any = connection.tcp_transport.get_protocol()
         """The connection, or the TLS layer below it."""
-        self._descriptor = connection.socket.get_extra_info("socket").fileno()
+        self._descriptor = connection.tcp_transport.get_extra_info("socket").fileno()
         self._poll = select.poll()
         self._poll.register(self._descriptor, select.POLLIN)
 
     def write(self, data: bytes) -> bytes:
         """Write as much as possible without the transport, and return the rest.
 
-        The transport would take an error of a signal handler for one of the socket.
+        asyncio's transport would treat a signal handler's exception as a socket error.
         """
         if self._protocol is not self.connection:
             return data
@@ -77,7 +81,7 @@ class _Socket:
     def read(self) -> bool:
         """Pass the input to the protocol, as the loop would. Returns False if the connection has ended."""
         # The descriptor of a closed socket may belong to another file by now.
-        if self.connection.socket.is_closing():
+        if self.connection.tcp_transport.is_closing():
             return False
         try:
             if self._protocol is self.connection:
@@ -103,13 +107,12 @@ class _Call:
 
     Attributes:
         socket: The socket that it has borrowed, if any.
-        until: The time at which it gives that back at the latest.
-        writes: Its request is a write.
+        writes: It has queued a write.
     """
 
     def __init__(self) -> None:
         self.socket: _Socket | None = None
-        self.until, self.writes = 0.0, False
+        self.writes = False
 
 
 class BlockingCalls:
@@ -126,26 +129,13 @@ class BlockingCalls:
         call, outer_loop = _Call(), _get_running_loop()
         try:
             _set_running_loop(self._loop)
-            with self._lock:
-                awaited = self._start(call, work)
-                if call.socket is None:
-                    return self._loop.finish(work, awaited)
-            while True:
-                has_input = call.socket.wait(max(call.until - monotonic(), 0.0))
-                with self._lock:
-                    # The loop delivers the replies of other callers, because no interrupt hits its thread.
-                    is_alone = len(call.socket.connection.requests) == 1
-                    may_continue = has_input and is_alone and call.socket.read()
-                    is_answered = awaited.done()
-                    if is_answered or not may_continue or monotonic() >= call.until:
-                        self._give_back(call)
-                        return self._loop.finish(work, work.send(None) if is_answered else awaited)
+            return self._run(call, work)
         except StopIteration as end:
             return end.value
-        except (AttributeError, RuntimeError):
-            if not self._loop.is_closed():
+        except (AttributeError, InvalidRequest, RuntimeError):
+            if not self._loop.is_stopped:
                 raise
-            # A signal handler has closed the loop and its transports while this call used them.
+            # Another thread or a signal handler has closed the loop and its transports under this call.
             raise Unavailable("the client was closed during the call", maybe_applied=call.writes) from None
         finally:
             _set_running_loop(outer_loop)
@@ -155,13 +145,30 @@ class BlockingCalls:
                     call.socket.connection.abort("was closed after an interrupt")
                     self._give_back(call)
 
+    def _run(self, call: _Call, work: Coroutine[Any, Any, object]) -> Any:
+        """The steps of the module's docstring. Raises ``StopIteration`` if the coroutine returns here."""
+        with self._lock:
+            awaited = self._start(call, work)
+            if (socket := call.socket) is None:
+                return self._loop.run_as_task(work, awaited)
+        while True:
+            has_input = socket.wait(max(socket.until - monotonic(), 0.0))
+            with self._lock:
+                # Only the loop reads a shared connection. A signal here could lose the replies of others.
+                is_alone = len(socket.connection.requests) == 1 and not awaited.done()
+                has_read = has_input and is_alone and socket.read()
+                is_answered = awaited.done()
+                if is_answered or not has_read or monotonic() >= socket.until:
+                    self._give_back(call)
+                    return self._loop.run_as_task(work, work.send(None) if is_answered else awaited)
+
     def _start(self, call: _Call, work: Coroutine[Any, Any, object]) -> Any:
         """Run a coroutine until it waits, and send its request. Returns what it waits for."""
-        interrupted, self._starting = self._starting, call
+        outer_call, self._starting = self._starting, call
         try:
             awaited = work.send(None)
         finally:
-            self._starting = interrupted
+            self._starting = outer_call
         if call.socket is not None:
             # If the node has closed the idle connection, a write must stay unsent, so that it can be retried.
             if call.writes and call.socket.wait(0):
@@ -172,17 +179,26 @@ class BlockingCalls:
         return awaited
 
     def borrow(self, connection: Connection, until: float, writes: bool) -> bool:
-        """Offer an idle connection to the call that is queuing a request. Returns whether it is taken."""
+        """Called before a request is queued. Returns whether its caller borrows the connection to send it."""
         call, socket = self._starting, self._sockets.get(connection)
-        if call is None or call.socket is not None or not self._loop.is_asleep:
+        if socket is not None and socket.is_borrowed:
+            # The borrower may be stuck in a signal handler, so the loop must wake to reclaim the socket.
+            self._loop.call_at(socket.until, self.reclaim_sockets)
+        if call is None or not self._loop.in_caller_thread:
             return False
-        if connection.socket.is_closing() if socket is None else socket.is_borrowed:
+        call.writes = writes
+        if connection.requests or call.socket is not None:
             return False
-        call.socket = socket or _Socket(connection)
-        call.socket.is_borrowed, call.until, call.writes = True, min(until, monotonic() + _BORROW_S), writes
         if socket is None:
-            self._sockets[connection] = call.socket
-            connection.socket.pause_reading()
+            if connection.tcp_transport.is_closing():
+                return False
+            call.socket = self._sockets[connection] = _Socket(connection)
+            connection.tcp_transport.pause_reading()
+        elif socket.is_borrowed:
+            return False
+        else:
+            call.socket = socket
+        call.socket.is_borrowed, call.socket.until = True, min(until, monotonic() + _BORROW_S)
         return True
 
     def _give_back(self, call: _Call) -> None:
@@ -193,8 +209,8 @@ class BlockingCalls:
         call.socket = None
 
     def reclaim_sockets(self) -> None:
-        """Let the loop read all sockets again that are not borrowed now."""
+        """Let the loop read all sockets again for which no caller waits."""
         for socket in list(self._sockets.values()):
-            if not socket.is_borrowed:
+            if not socket.is_borrowed or monotonic() >= socket.until:
                 del self._sockets[socket.connection]
-                socket.connection.socket.resume_reading()
+                socket.connection.tcp_transport.resume_reading()

@@ -18,7 +18,7 @@ cdef class Cluster:
     cdef public object ttl_ms_min, _entropy
     cdef public bint is_strong, has_resolver
     cdef public Py_ssize_t stale, _refreshes_failed
-    cdef object _greeting, _site, _refresher, _loop, _names, _retired
+    cdef object _greeting, _site, _refresher, _loop, _names, _retired, _clones
     cdef Py_ssize_t _requests, _retries, _unknown, _refreshes
 
     cdef bint _is_own_loop(self) except -1

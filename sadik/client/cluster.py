@@ -22,8 +22,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from asyncio import get_running_loop
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -134,6 +134,7 @@ class Cluster:
         self._entropy = entropy
         self._seeds = list(dict.fromkeys(seeds))
         self._site = ""
+        self._clones: list[Cluster] = []
         self._refresher: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which the client was opened. Its connections work in no other loop."""
@@ -157,7 +158,7 @@ class Cluster:
         return Pool(address, self._greeting, self.limits, self._names)
 
     @property
-    def alone(self) -> bool:
+    def is_single_node(self) -> bool:
         """Whether at most one node is known. A single node cannot give a stale read."""
         return self._routes is None or self._routes.node_count <= 1
 
@@ -199,10 +200,18 @@ class Cluster:
         """Refresh the layout in the background."""
         self._refresh_requested.set()
 
-    def apart(self) -> Cluster:
-        """A new, unopened ``Cluster`` with the same nodes and settings, and with its own connections."""
+    @asynccontextmanager
+    async def clone(self) -> AsyncIterator[Cluster]:
+        """An open copy with its own connections. Closing this ``Cluster`` closes the copy too."""
         seeds = sorted(self._pools, key=lambda address: self._pools[address].site != self._site)
-        return Cluster(seeds, self._greeting, self.limits, self._entropy)
+        clone = Cluster(seeds, self._greeting, self.limits, self._entropy)
+        self._clones.append(clone)
+        try:
+            await clone.open()
+            yield clone
+        finally:
+            self._clones.remove(clone)
+            await clone.close()
 
     # Opening and closing.
 
@@ -246,6 +255,8 @@ class Cluster:
         if refresher is not None:
             refresher.cancel()
             await asyncio.wait([refresher])
+        for clone in list(self._clones):
+            await clone.close()
         # The task closes the pools too, but not if it was cancelled before its first step.
         await self._close_pools()
         self._loop = None
@@ -288,7 +299,7 @@ class Cluster:
             raise InvalidRequest(f"the client is not open{ended}; use `async with` or call open()")
 
     async def _retry(self, operations: Sequence[Operation], until: float) -> None:
-        """Repeat the failed operations that may be repeated, until they succeed or the time is over."""
+        """Repeat the failed operations that may be repeated, until they succeed or the deadline comes."""
         loop, pauses = get_running_loop(), 0
         while (operations := [*filter(self._should_retry, operations)]) and self.is_open:
             pause_s = 0.0
@@ -398,7 +409,7 @@ class Cluster:
             if (
                 pool is None
                 or pool.address in operation.tried
-                or pool.shunned(now)
+                or pool.should_avoid(now)
                 or (is_local and pool.site != self._site)
             ):
                 continue
@@ -415,15 +426,15 @@ class Cluster:
         must_stay = is_local and not operation.was_stale
 
         def rank(pool: Pool) -> tuple[int | str, ...]:
-            is_shunned, is_remote = pool.shunned(now), pool.site != self._site
-            leaves = must_stay and (is_remote or (is_shunned and is_site_down))
+            is_avoided, is_remote = pool.should_avoid(now), pool.site != self._site
+            leaves = must_stay and (is_remote or (is_avoided and is_site_down))
             return (
                 leaves,
                 operation.tried.count(pool.address),
-                is_shunned,
+                is_avoided,
                 pool not in self._usable,
                 is_remote,
-                # Each site has its own coordinators, so the clients of a lost site must all pick the same.
+                # All clients of a failed site must pick the same site, or a key gets two coordinators.
                 pool.site if is_local else "",
                 pool.in_flight,
             )
@@ -463,8 +474,8 @@ class Cluster:
                 log.warning("cannot refresh the layout: %s", reason)
             fresh = reason is None
             for pool in [*self._pools.values(), *self._retired]:
-                pool.tend()
-                pool.fade()
+                pool.close_unused()
+                pool.decay_latency()
             self._retired = [pool for pool in self._retired if pool.connections]
             await asyncio.sleep(_REFRESH_PAUSE_S)
 
@@ -496,7 +507,7 @@ class Cluster:
         for pool in sorted(
             pools,
             key=lambda candidate: (
-                candidate.shunned(now),
+                candidate.should_avoid(now),
                 candidate.site != self._site,
                 candidate in unusable,
             ),

@@ -14,7 +14,7 @@ cdef class PendingRequest:
 cdef class Connection:
     cdef readonly double heard_at
     cdef readonly bint closed
-    cdef readonly object requests, socket, transport
+    cdef readonly object requests, tcp_transport, transport
     cdef public object on_reply
     cdef object _address, _limits, _on_closed, _loop, _unpaused
     cdef BlockingCalls _blocking_calls

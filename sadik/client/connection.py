@@ -87,8 +87,7 @@ class Connection:
         heard_at: The loop time of the latest input, or of the opening.
         closed: Nothing can be sent any more.
         requests: The pending requests, oldest first.
-        transport: Takes the requests. With TLS it is the layer above ``socket``, and else the same.
-        socket: The transport of the TCP connection.
+        transport: Takes the requests. With TLS it is the layer above ``tcp_transport``, and else the same.
         on_reply: Called for each request that gets a reply.
     """
 
@@ -96,7 +95,7 @@ class Connection:
         self.heard_at = 0.0
         self.closed = False
         self.requests: deque[PendingRequest] = deque()
-        self.socket = self.transport = cast("asyncio.Transport", None)
+        self.tcp_transport = self.transport = cast("asyncio.Transport", None)
         self.on_reply: Callable[[PendingRequest, float], None] | None = None
         self._address = address
         self._limits = limits
@@ -151,8 +150,8 @@ class Connection:
 
     async def _start_tls(self, context: ssl.SSLContext) -> None:
         protocol, host = cast("asyncio.Protocol", self), self._address.host
-        if self.socket.is_closing() or not (
-            secured := await self._loop.start_tls(self.socket, protocol, context, server_hostname=host)
+        if self.tcp_transport.is_closing() or not (
+            secured := await self._loop.start_tls(self.tcp_transport, protocol, context, server_hostname=host)
         ):
             raise NotReached(f"{self._address} closed the connection")
         self.transport = secured
@@ -185,7 +184,7 @@ class Connection:
             loop.call_soon(_resolve, answer, Lost("closed the connection", sent=False))
             return answer
         calls = self._blocking_calls
-        is_borrowed = calls is not None and not self.requests and calls.borrow(self, until, writes)
+        is_borrowed = calls is not None and calls.borrow(self, until, writes)
         if not self._unsent and not is_borrowed:
             loop.call_soon(self._flush)
         self._unsent.append(request)
@@ -222,7 +221,7 @@ class Connection:
         """Wait until the send buffer can take another request, or the connection is closed."""
         while not self.has_room():
             self._flush()
-            if self.socket.is_closing():
+            if self.tcp_transport.is_closing():
                 self._end("closed the connection")
             await self._unpaused.wait()
 
@@ -232,7 +231,7 @@ class Connection:
 
     def take_unsent(self) -> bytes:
         """The queued requests, which now count as sent. None are taken if the socket is closing."""
-        if not self._unsent or self.socket.is_closing():
+        if not self._unsent or self.tcp_transport.is_closing():
             return b""
         data = b"".join(self._unsent)
         self._unsent.clear()
@@ -248,11 +247,11 @@ class Connection:
     # Callbacks of the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.socket = self.transport = cast("asyncio.Transport", transport)
-        self.socket.set_write_buffer_limits(high=self._limits.unsent_bytes_max)
+        self.tcp_transport = self.transport = cast("asyncio.Transport", transport)
+        self.tcp_transport.set_write_buffer_limits(high=self._limits.unsent_bytes_max)
         self.heard_at = self._loop.time()
         if self.closed:
-            self.socket.abort()
+            self.tcp_transport.abort()
 
     def data_received(self, data: bytes) -> None:
         self.heard_at = self._loop.time()

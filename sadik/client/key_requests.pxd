@@ -21,7 +21,7 @@ cdef class KeyRequests:
     @cython.locals(read=_Read)
     cdef _new_read(self, name, extra, may_be_stale)
     cdef bytes _get_command(self, name, extra)
-    cdef bint _decode(self, _Read read) except -1
+    cdef bint _record_attempt(self, _Read read) except -1
     cdef _finish_read(self, _Read read)
     @cython.locals(write=Operation)
     cdef _new_write(self, name, payload, context, extra)

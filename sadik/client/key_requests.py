@@ -72,14 +72,14 @@ class KeyRequests:
     def _checks_staleness(self, operation: Operation) -> bool:
         """Whether the reply to an operation must be checked for monotonicity."""
         is_strong = self._cluster.is_strong and not operation.may_be_stale
-        return self._monotonic and not self._cluster.alone and not is_strong
+        return self._monotonic and not self._cluster.is_single_node and not is_strong
 
     # Reads.
 
     async def read(self, key: Key, options: Options, until: float) -> Reply:
         read = self._new_read(as_bytes(key, "a key"), _arguments(options), options.get("R") == 1)
         await self._cluster.run_one(read, until)
-        if self._decode(read):
+        if self._record_attempt(read):
             await self._retry_stale([read], until)
         return _unwrap(self._finish_read(read))
 
@@ -87,7 +87,7 @@ class KeyRequests:
         extra, may_be_stale = _arguments(options), options.get("R") == 1
         reads = [self._new_read(as_bytes(key, "a key"), extra, may_be_stale) for key in keys]
         await self._cluster.run(reads, until)
-        await self._retry_stale([read for read in reads if self._decode(read)], until)
+        await self._retry_stale([read for read in reads if self._record_attempt(read)], until)
         return _unwrap_all({key: self._finish_read(read) for key, read in zip(keys, reads, strict=True)})
 
     def _new_read(self, name: bytes, extra: Sequence[bytes], may_be_stale: bool) -> _Read:
@@ -103,7 +103,7 @@ class KeyRequests:
             words.append(b"RESOLVE")
         return encode(words)
 
-    def _decode(self, read: _Read) -> bool:
+    def _record_attempt(self, read: _Read) -> bool:
         """Take the result of a read's latest attempt. Returns whether the best result may be stale."""
         read.stale_until_ms, failure = 0, read.failure
         if failure is None:
@@ -120,9 +120,9 @@ class KeyRequests:
         return isinstance(read.result, StaleRead)
 
     async def _retry_stale(self, reads: list[_Read], until: float) -> None:
-        """Repeat stale reads on other nodes, until they are fresh or the time is over."""
+        """Repeat stale reads on other nodes, until they are fresh or the deadline comes."""
         cluster, pauses = self._cluster, 0
-        while reads := await self._stale_among(reads, until):
+        while reads := await self._confirm_stale(reads, until):
             pause_s = 0.0
             if cluster.is_strong and (weak_reads := [read for read in reads if read.may_be_stale]):
                 for read in weak_reads:
@@ -136,10 +136,10 @@ class KeyRequests:
                 return
             await asyncio.sleep(pause_s)
             await cluster.run(reads, until)
-            reads = [read for read in reads if self._decode(read)]
+            reads = [read for read in reads if self._record_attempt(read)]
 
-    async def _stale_among(self, reads: list[_Read], until: float) -> list[_Read]:
-        """Return the stale reads, each with a ``StaleRead``. A read may lack values that have expired."""
+    async def _confirm_stale(self, reads: list[_Read], until: float) -> list[_Read]:
+        """Give ``StaleRead`` to the reads that lack unexpired values. Returns all reads with that result."""
         expiring = [read for read in reads if 0 < read.stale_until_ms < math.inf]
         now_ms = await self._cluster_time_ms(expiring[0], until) if expiring else 0
         for read in reads:

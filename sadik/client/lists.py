@@ -87,14 +87,10 @@ class Queue(Handle):
 
         The pops have connections of their own, because other requests would wait behind them.
         """
-        cluster = self._cluster.apart()
-        await cluster.open()
-        waiting = Queue(cluster, self._bucket, self.key, _WAIT_MS + cluster.limits.timeout_ms)
-        try:
+        async with self._cluster.clone() as cluster:
+            waiting = Queue(cluster, self._bucket, self.key, _WAIT_MS + cluster.limits.timeout_ms)
             while True:
                 yield await waiting._next()
-        finally:
-            await cluster.close()
 
     async def _next(self) -> list[bytes]:
         try:

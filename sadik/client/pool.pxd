@@ -16,7 +16,7 @@ cdef class Pool:
     cdef bint _retired
     cdef dict _shared
 
-    cpdef bint shunned(self, double now) except -1
+    cpdef bint should_avoid(self, double now) except -1
     @cython.locals(busy=Py_ssize_t, connection=Connection)
     cpdef double read_cost(self) except -1
     @cython.locals(pending=PendingRequest)
@@ -27,6 +27,6 @@ cdef class Pool:
     cdef bint _has_slot(self) except -1
     cdef _grant_slots(self)
     @cython.locals(shared=Connection)
-    cdef Connection _open_pipeline(self, bint writes)
+    cdef Connection _current_pipeline(self, bint writes)
     @cython.locals(connection=Connection)
     cdef Connection _ready_connection(self, bint writes, bint pipelined)

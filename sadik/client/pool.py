@@ -73,7 +73,7 @@ class Pool:
 
     # The node's health.
 
-    def shunned(self, now: float) -> bool:
+    def should_avoid(self, now: float) -> bool:
         """Whether to prefer other nodes: this one is in backoff after a failure, or has stopped replying."""
         return now < self._backoff_until or (
             self.in_flight > 0 and now - max(self._heard_at, self._busy_since) >= self._attempt_timeout_s
@@ -86,7 +86,7 @@ class Pool:
         one more read in this turn's pipeline costs little.
         """
         latency_s = self.latency_s + _UNMEASURED_LATENCY_S
-        if self._open_pipeline(False) is not None:
+        if self._current_pipeline(False) is not None:
             return latency_s / _BATCH_DISCOUNT
         busy = 0
         for connection in self._connections:
@@ -96,7 +96,7 @@ class Pool:
     def _is_silent(self, connection: Connection, now: float) -> bool:
         return now - connection.waits_since() >= self._attempt_timeout_s
 
-    def fade(self) -> None:
+    def decay_latency(self) -> None:
         """Halve the measured latency, so that a node that was slow once is tried again."""
         self.latency_s /= 2
 
@@ -123,20 +123,23 @@ class Pool:
         """
         answers: list[asyncio.Future[object]] = []
         reason = ""
-        try:
-            for request in requests:
-                connection = self._ready_connection(writes, pipelined) if self._has_slot() else None
-                if connection is None:
-                    await enter_task()
+        for request in requests:
+            connection = self._ready_connection(writes, pipelined) if self._has_slot() else None
+            if connection is None:
+                await enter_task()
+                # Only a task may catch TimeoutError: in a caller's thread, signal handlers raise it too.
+                try:
                     async with asyncio.timeout_at(until):
                         if not answers:
                             await self._open_enough(1 if pipelined else len(requests))
                         connection = await self._wait_for_connection(writes, pipelined)
-                answers.append(self._send(connection, request, until, writes, pipelined))
-        except NotReached as error:
-            reason = str(error)
-        except TimeoutError:
-            reason = f"timed out waiting for a connection to {self.address}"
+                except NotReached as error:
+                    reason = str(error)
+                    break
+                except TimeoutError:
+                    reason = f"timed out waiting for a connection to {self.address}"
+                    break
+            answers.append(self._send(connection, request, until, writes, pipelined))
         replies: list[object] = []
         has_failed = False
         for answer in answers:
@@ -178,7 +181,7 @@ class Pool:
     # Timeouts.
 
     def _due(self, request: PendingRequest, connection: Connection) -> float:
-        """When the caller stops waiting for a request, unless the connection gets input before."""
+        """The time at which a request times out. Any input on the connection extends that of a read."""
         if request.writes:
             return request.until
         return min(request.until, max(request.sent_at, connection.heard_at) + self._attempt_timeout_s)
@@ -186,10 +189,10 @@ class Pool:
     def _wake_at(self, due: float) -> None:
         """Make the timer that all requests share fire no later than ``due``."""
         if due < self._timer_due:
-            later, timer = self._timer, asyncio.get_running_loop().call_at(due, self._end_overdue)
+            previous, timer = self._timer, asyncio.get_running_loop().call_at(due, self._end_overdue)
             self._timer, self._timer_due = timer, due
-            if later is not None:
-                later.cancel()
+            if previous is not None:
+                previous.cancel()
 
     def _end_overdue(self) -> None:
         now, self._timer_due = max(asyncio.get_running_loop().time(), self._timer_due), math.inf
@@ -215,7 +218,7 @@ class Pool:
 
     # Connections.
 
-    def _open_pipeline(self, writes: bool) -> Connection | None:
+    def _current_pipeline(self, writes: bool) -> Connection | None:
         """The connection with this turn's pipelined reads or writes, if it has room for another."""
         shared = self._shared.get(writes)
         return (
@@ -224,7 +227,7 @@ class Pool:
 
     def _ready_connection(self, writes: bool, pipelined: bool) -> Connection | None:
         """Return this turn's pipeline or an idle connection, if there is one."""
-        if pipelined and (shared := self._open_pipeline(writes)) is not None:
+        if pipelined and (shared := self._current_pipeline(writes)) is not None:
             return shared
         for connection in self._connections:
             if not connection.pending:
@@ -321,7 +324,7 @@ class Pool:
 
     # Maintenance and closing.
 
-    def tend(self) -> None:
+    def close_unused(self) -> None:
         """Close the connections that are silent for too long, and the idle ones of a retired pool."""
         silence = self._limits.timeout_ms / 1000
         now = asyncio.get_running_loop().time()
@@ -334,7 +337,7 @@ class Pool:
     def retire(self) -> None:
         """Open no more connections, because the node has left the layout. Pending requests still finish."""
         self._retired = True
-        self.tend()
+        self.close_unused()
 
     async def close(self) -> None:
         """Close all connections. Pending requests get ``Lost``."""

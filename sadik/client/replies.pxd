@@ -21,7 +21,7 @@ cdef class Parser:
     cdef bytes _data
     cdef list _pieces, _open
     cdef Py_ssize_t _at
-    cdef int64_t _reply_bytes_max, _missing, _taken, _number
+    cdef int64_t _reply_bytes_max, _bytes_needed, _reply_bytes, _number
 
     cpdef list feed(self, data)
     @cython.locals(top=_Aggregate)

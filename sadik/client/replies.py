@@ -30,7 +30,7 @@ _DIGITS_MAX: Final = 18
 _ERROR: Final = ord("!")
 _VERBATIM: Final = ord("=")
 _PUSH: Final = ord(">")
-_MISSING: Final = object()
+_INCOMPLETE: Final = object()
 _OPENED: Final = object()
 _DROPPED: Final = object()
 
@@ -89,10 +89,10 @@ class Parser:
         """The input that is being parsed, and the offset of its next item."""
         self._pieces: list[bytes] = []
         """The input from the start of an incomplete item."""
-        self._missing = 0
+        self._bytes_needed = 0
         """The number of bytes that an incomplete bulk string still lacks."""
         self._open: list[_Aggregate] = []
-        self._taken = self._number = 0
+        self._reply_bytes = self._number = 0
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[object]:
         """The replies that ``data`` completes.
@@ -102,12 +102,12 @@ class Parser:
         """
         replies: list[object] = []
         self._pieces.append(bytes(data))
-        self._missing -= len(data)
-        if self._missing > 0:
+        self._bytes_needed -= len(data)
+        if self._bytes_needed > 0:
             return replies
-        self._data, self._at, self._missing = b"".join(self._pieces), 0, 0
+        self._data, self._at, self._bytes_needed = b"".join(self._pieces), 0, 0
         self._pieces.clear()
-        while (item := self._item()) is not _MISSING:
+        while (item := self._item()) is not _INCOMPLETE:
             if item is not _OPENED:
                 self._add_item(item, replies)
         if self._at < len(self._data):
@@ -120,7 +120,7 @@ class Parser:
         while item is not _DROPPED:
             if not self._open:
                 replies.append(item)
-                self._taken = 0
+                self._reply_bytes = 0
                 return
             top = self._open[-1]
             top.items.append(item)
@@ -132,10 +132,10 @@ class Parser:
             if top.kind == _PUSH:
                 self.on_push(top.items)
                 if not self._open:
-                    self._taken = 0
+                    self._reply_bytes = 0
 
     def _item(self) -> object:
-        """The next scalar; _OPENED for the head of an aggregate, and _MISSING if more bytes are needed."""
+        """The next scalar; _OPENED for the head of an aggregate, and _INCOMPLETE if more bytes are needed."""
         data, at = self._data, self._at
         end = self._end_of_number(at + 1)
         has_number = end > 0
@@ -144,7 +144,7 @@ class Parser:
             if (end if end >= 0 else len(data)) - at > LINE_BYTES_MAX:
                 raise ProtocolError(f"a line of the reply is longer than {LINE_BYTES_MAX} bytes")
             if end < 0:
-                return _MISSING
+                return _INCOMPLETE
         kind, number = data[at], self._number
         if kind in b"$=!*~%|>" and (not has_number or number < -1):
             raise ProtocolError(f"invalid length in a reply: {data[at + 1 : end][:40]!r}")
@@ -156,7 +156,10 @@ class Parser:
         return number if has_number and kind in b":" else _scalar(data[at:end])
 
     def _end_of_number(self, start: int) -> int:
-        """If the rest of the line is a short integer, put it in ``_number``, and return its end; else 0."""
+        """If the rest of the line is a short integer, return its end; else 0.
+
+        The integer goes to ``_number``, which saves a tuple for each item.
+        """
         data, number = self._data, 0
         is_negative = start < len(data) and data[start] in b"-"
         first = end = start + is_negative
@@ -182,8 +185,8 @@ class Parser:
         self._check_size(start - self._at + length)
         data, stop = self._data, start + length
         if len(data) < stop + 2:
-            self._missing = stop + 2 - len(data)
-            return _MISSING
+            self._bytes_needed = stop + 2 - len(data)
+            return _INCOMPLETE
         if not self._is_line_end(stop):
             raise ProtocolError("a bulk string in the reply is not terminated by CRLF")
         self._consume(stop + 2)
@@ -198,10 +201,10 @@ class Parser:
         size = stop - self._at + ITEM_BYTES
         self._check_size(size)
         self._at = stop
-        self._taken += size
+        self._reply_bytes += size
 
     def _check_size(self, more: int) -> None:
-        if self._taken + more > self._reply_bytes_max:
+        if self._reply_bytes + more > self._reply_bytes_max:
             raise ProtocolError(f"a reply is larger than the limit of {self._reply_bytes_max} bytes")
 
 

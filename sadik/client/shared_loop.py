@@ -24,9 +24,9 @@ NOT_OPEN: Final = "the client is not open; use `with` or call open()"
 
 
 async def enter_task() -> None:
-    """Continue in a task, which timeouts and task groups need. A blocking call starts without one."""
+    """Move a blocking call into a task, which timeouts and task groups need, by yielding once."""
     loop = asyncio.get_running_loop()
-    if isinstance(loop, SharedLoop) and loop.is_asleep:
+    if isinstance(loop, SharedLoop) and loop.in_caller_thread:
         await asyncio.sleep(0)
 
 
@@ -34,7 +34,7 @@ class SharedLoop(asyncio.SelectorEventLoop):
     """An event loop that releases its lock while it waits. Its thread calls ``serve``.
 
     Attributes:
-        is_asleep: The loop's thread does not hold the lock, so the code that runs now is a caller's.
+        in_caller_thread: The code that holds the lock now is a caller's, because the loop's thread waits.
         calls: Runs the coroutines of callers.
     """
 
@@ -43,8 +43,8 @@ class SharedLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         # A signal handler may call the client while its thread holds the lock.
         self._lock = threading.RLock()
-        self._is_stopped = False
-        self.is_asleep = True
+        self.is_stopped = False
+        self.in_caller_thread = True
         self.calls = BlockingCalls(self, self._lock)
         super().__init__(_Selector(self._sleep))
         # Debug mode refuses calls from other threads.
@@ -53,22 +53,22 @@ class SharedLoop(asyncio.SelectorEventLoop):
     def serve(self) -> None:
         """Run the loop until ``shut_down``, and close it."""
         with self._lock:
-            self.is_asleep = False
+            self.in_caller_thread = False
             self.run_forever()
             self.close()
 
     def _sleep(self, wait: Callable[[], object]) -> None:
-        self.is_asleep = True
+        self.in_caller_thread = True
         self._lock.release()
         try:
             wait()
         finally:
             self._lock.acquire()
-            self.is_asleep = False
+            self.in_caller_thread = False
         self.calls.reclaim_sockets()
 
     def call_soon(self, *arguments: Any, **named: Any) -> asyncio.Handle:  # type: ignore[override]
-        schedule = self.call_soon_threadsafe if self.is_asleep else super().call_soon
+        schedule = self.call_soon_threadsafe if self.in_caller_thread else super().call_soon
         return schedule(*arguments, **named)
 
     def call_at(self, *arguments: Any, **named: Any) -> asyncio.TimerHandle:  # type: ignore[override]
@@ -76,16 +76,16 @@ class SharedLoop(asyncio.SelectorEventLoop):
         return super().call_at(*arguments, **named)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if self.is_asleep and "transport" in context and "exception" in context:
+        if self.in_caller_thread and "transport" in context and "exception" in context:
             # A transport has caught the error of a signal handler, which is meant for the caller.
             raise context["exception"]
         super().call_exception_handler(context)
 
     def wake(self) -> None:
-        if self.is_asleep:
+        if self.in_caller_thread:
             self.call_soon_threadsafe(lambda: None)
 
-    def finish(self, work: Coroutine[Any, Any, _Result], awaited: object = None) -> _Result:
+    def run_as_task(self, work: Coroutine[Any, Any, _Result], awaited: object = None) -> _Result:
         """Continue a coroutine as a task, and return its result. An interrupt of the caller cancels it.
 
         The caller holds the lock, which is released until the task is done.
@@ -93,7 +93,7 @@ class SharedLoop(asyncio.SelectorEventLoop):
         Args:
             awaited: What the coroutine has yielded last.
         """
-        if self._is_stopped:
+        if self.is_stopped:
             work.close()
             raise InvalidRequest(NOT_OPEN)
 
@@ -117,12 +117,13 @@ class SharedLoop(asyncio.SelectorEventLoop):
         async def stop() -> None:
             while others := asyncio.all_tasks() - {asyncio.current_task()}:
                 await asyncio.wait(others)
-            self._is_stopped = True
+            await self.shutdown_asyncgens()
+            self.is_stopped = True
             # One more turn wakes the callers of these tasks.
             self.call_soon(self.stop)
 
         with self._lock:
-            self.finish(stop())
+            self.run_as_task(stop())
 
 
 class _Selector(selectors.DefaultSelector):

@@ -23,7 +23,7 @@ from sadik.client.limits import Limits
 from sadik.client.session import Change, Session, new_value
 from sadik.client.sync_types import SyncCounter, SyncList, SyncMap, SyncQueue, SyncSet, SyncSortedSet
 from sadik.client.waiting import LoopThread, Waiting, waits
-from sadik.errors import InvalidRequest
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.settings import Address
 
 
@@ -128,7 +128,7 @@ class SyncClient(SyncSession):
         """Close all connections. Running calls of other threads raise ``Unavailable``."""
         if self._thread.is_running:
             # Another thread may have closed it since.
-            with suppress(InvalidRequest):
+            with suppress(InvalidRequest, Unavailable):
                 self._thread.run(self._client.close())
             self._thread.stop()
 

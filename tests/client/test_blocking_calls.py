@@ -128,9 +128,9 @@ def test_each_thread_gets_its_own_replies(limits):
 @pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
-@pytest.mark.parametrize("kind", [Interrupt, KeyboardInterrupt])
+@pytest.mark.parametrize("kind", [Interrupt, KeyboardInterrupt, TimeoutError])
 def test_interrupts_leave_the_client_usable(kind):
-    """No call gets the reply of an interrupted one, and no slot is lost."""
+    """No call gets the reply of an interrupted one, no write is sent twice, and no slot is lost."""
 
     def interrupt():
         raise kind
@@ -147,7 +147,12 @@ def test_interrupts_leave_the_client_usable(kind):
                 for number in range(2000):
                     key = b"%d:%d" % (round_, number)
                     assert client.get(key).value == b"value of " + key
+                    client.put(key, b"x")
         assert client.get("last").value == b"value of last"
+        written = [command[1] for command in node.commands if command[0] == b"SADIK.PUT"]
+        assert len(written) == len(set(written))
+        # An interrupt that the client took for a timeout would cause a retry.
+        assert client.statistics().retries == 0
 
 
 def test_signal_handler_may_close_the_client():
@@ -177,3 +182,48 @@ def test_caller_may_have_an_event_loop_of_its_own():
     node = FakeNode(answer_by_key)
     with running_in_thread(node):
         asyncio.run(scenario())
+
+
+def test_signal_handler_may_use_the_borrowed_connection():
+    def answer(command):
+        if command[1] == b"outer":
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGPROF)
+        return answer_by_key(command) if command[1] != b"outer" else b""
+
+    def handler():
+        node.script = lambda command: answer_by_key([b"SADIK.GET", b"outer"]) + answer_by_key(command)
+        replies.append(client.get("inner", timeout_ms=5000).value)
+
+    node, replies = FakeNode(answer), []
+    with (
+        running_in_thread(node),
+        SyncClient([node.address], limits=Limits(connections_max=1, attempt_timeout_ms=5000)) as client,
+        signal_after_cpu_time(handler),
+    ):
+        replies.append(client.get("outer").value)
+    assert replies == [b"value of inner", b"value of outer"]
+
+
+def test_call_that_outlives_its_connection_is_unavailable_although_the_client_is_open_again():
+    node = FakeNode(lambda _: SILENCE)
+    with running_in_thread(node) as wait_for, ThreadPoolExecutor(1) as threads:
+        client = SyncClient([node.address]).open()
+        for _ in range(10):
+            node.commands.clear()
+            reading = threads.submit(client.get, "key")
+            wait_for(lambda: bool(node.commands))
+            client.close()
+            client.open()
+            assert isinstance(reading.exception(20), Unavailable)
+        client.close()
+
+
+def test_closing_ends_the_iteration_of_a_queue():
+    node = FakeNode(lambda _: b"*2\r\n$1\r\nq\r\n$3\r\njob\r\n")
+    with running_in_thread(node) as wait_for:
+        with SyncClient([node.address]) as client:
+            jobs = iter(client.queue("q"))
+            assert next(jobs) == b"job"
+        wait_for(lambda: node.connections == 0)
+        with pytest.raises(InvalidRequest, match="not open"):
+            next(jobs)
