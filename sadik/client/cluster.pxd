@@ -11,14 +11,14 @@ cdef class Operation:
 
 
 cdef class Cluster:
-    cdef readonly object limits, _refresh_requested
+    cdef readonly object limits, _loop, _refresh_requested
     cdef readonly Routes _routes
     cdef readonly dict _pools
     cdef readonly list _seeds, _usable
     cdef public object ttl_ms_min, _entropy
     cdef public bint is_strong, has_resolver
     cdef public Py_ssize_t stale, _refreshes_failed
-    cdef object _greeting, _site, _refresher, _loop, _names, _retired, _clones
+    cdef object _greeting, _site, _refresher, _names, _retired, _clones
     cdef Py_ssize_t _requests, _retries, _unknown, _refreshes
 
     cdef bint _is_own_loop(self) except -1

@@ -22,8 +22,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from asyncio import get_running_loop
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -200,18 +200,12 @@ class Cluster:
         """Refresh the layout in the background."""
         self._refresh_requested.set()
 
-    @asynccontextmanager
-    async def clone(self) -> AsyncIterator[Cluster]:
-        """An open copy with its own connections. Closing this ``Cluster`` closes the copy too."""
+    def clone(self) -> Cluster:
+        """An unopened copy with its own connections. Closing this ``Cluster`` closes the copy too."""
         seeds = sorted(self._pools, key=lambda address: self._pools[address].site != self._site)
         clone = Cluster(seeds, self._greeting, self.limits, self._entropy)
-        self._clones.append(clone)
-        try:
-            await clone.open()
-            yield clone
-        finally:
-            self._clones.remove(clone)
-            await clone.close()
+        self._clones = [other for other in self._clones if other._loop is not None] + [clone]
+        return clone
 
     # Opening and closing.
 
@@ -255,7 +249,7 @@ class Cluster:
         if refresher is not None:
             refresher.cancel()
             await asyncio.wait([refresher])
-        for clone in list(self._clones):
+        for clone in self._clones:
             await clone.close()
         # The task closes the pools too, but not if it was cancelled before its first step.
         await self._close_pools()

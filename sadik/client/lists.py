@@ -87,10 +87,14 @@ class Queue(Handle):
 
         The pops have connections of their own, because other requests would wait behind them.
         """
-        async with self._cluster.clone() as cluster:
-            waiting = Queue(cluster, self._bucket, self.key, _WAIT_MS + cluster.limits.timeout_ms)
+        cluster = self._cluster.clone()
+        await cluster.open()
+        waiting = Queue(cluster, self._bucket, self.key, _WAIT_MS + cluster.limits.timeout_ms)
+        try:
             while True:
                 yield await waiting._next()
+        finally:
+            await cluster.close()
 
     async def _next(self) -> list[bytes]:
         try:
