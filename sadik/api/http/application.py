@@ -42,26 +42,6 @@ _SPARE_REQUESTS: Final = (("GET", Route.LINES), ("DELETE", Route.BUCKET))
 """The only requests that may name a conversion's internal bucket (``SPARE_PREFIX``): export and removal."""
 
 
-class _Sent(web.StreamResponse):
-    """Stands for a response that has been sent. It only tells aiohttp whether to keep the connection."""
-
-    keep_alive = True
-
-    def __init__(self, *, keep_alive: bool) -> None:
-        super().__init__()
-        self.keep_alive = keep_alive
-
-    async def prepare(self, request: web.BaseRequest) -> None:
-        pass
-
-    async def write_eof(self, data: bytes = b"") -> None:
-        pass
-
-
-_KEEP_ALIVE: Final = _Sent(keep_alive=True)
-_CLOSE: Final = _Sent(keep_alive=False)
-
-
 class Application:
     """The request handler of all connections.
 
@@ -76,8 +56,8 @@ class Application:
         self._clock, self._limits, self._logins = services.clock, services.limits, services.logins
         self._was_ready = False
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Handle one request. Every error becomes a problem response. Called by aiohttp."""
+    async def handle(self, request: web.BaseRequest) -> bool:
+        """Answer a request, and return whether its connection may take another. Errors become problems."""
         connection: HttpConnection = request.protocol  # type: ignore[assignment]
         connection.on_request_start()
         method, started_ns, reservation = request.method, self._clock.monotonic_ns(), Reservation(self.budget)
@@ -111,7 +91,7 @@ class Application:
                 is_sent = await drain(request, len(response.body), self._limits)
             if not is_sent:
                 self._instruments.cut_off.add()
-            return _KEEP_ALIVE if is_sent and not response.close else _CLOSE
+            return is_sent and not response.close
         finally:
             reservation.release()
             connection.on_request_end()
@@ -266,7 +246,7 @@ def _check_framing(request: web.BaseRequest) -> None:
     it.
     """
     if request._version not in (HttpVersion10, HttpVersion11):
-        # aiohttp answers in the request's version, which it reads from here: the refusal must be HTTP/1.1.
+        # ``send`` answers in the request's version, and the refusal must be HTTP/1.1.
         request._version = HttpVersion11
         raise ProblemError(505, "ERR", "this server supports only HTTP/1.0 and HTTP/1.1", close=True)
     if "Transfer-Encoding" not in request.headers:

@@ -93,7 +93,10 @@ class HttpServer:
         probes = Probes(node.readiness.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # These refusals are not counted, because the metric is about the connection limit.
         self._probes = Probes(node.readiness.ready, only_probes, lambda: None, self._limits.linger_s)
-        self.connections = ConnectionSet(self._limits, probes, self.instruments, node.resume_guard, node.load)
+        clock = clock or SystemClock()
+        self.connections = ConnectionSet(
+            self._limits, probes, self.instruments, node.resume_guard, node.load, clock
+        )
         self.probe_address: Address | None = None
         services = Services(
             node=node,
@@ -101,7 +104,7 @@ class HttpServer:
             values=values,
             logins=logins,
             registry=registry,
-            clock=clock or SystemClock(),
+            clock=clock,
             limits=self._limits,
             paths_by_type=PATHS_BY_TYPE,
             encoded_openapi=partial(openapi.encoded, self._limits),
@@ -114,7 +117,7 @@ class HttpServer:
         self.application = Application(services, self.instruments)
         if tracer is not None:
             tracer.taps.append(services.tap)
-        self._handler: web.Server | None = None
+        self._aiohttp_server: web.Server | None = None
         self._listeners: list[Listener] = []
         self._head_timer: asyncio.TimerHandle | None = None
 
@@ -142,9 +145,10 @@ class HttpServer:
     def connect(self) -> HttpConnection:
         """A protocol for one new connection; the listener calls this."""
         loop = asyncio.get_running_loop()
-        if self._handler is None:
-            self._handler = web.Server(self.application.handle)
-        return HttpConnection(self._handler, self.connections, loop)
+        if self._aiohttp_server is None:
+            # aiohttp's server only tracks the connections, because ``RequestLoop`` calls the handler.
+            self._aiohttp_server = web.Server(self.application.handle)  # type: ignore[arg-type]
+        return HttpConnection(self._aiohttp_server, self.application.handle, self.connections, loop)
 
     async def stop(self, grace_s: float) -> None:
         """Stop listening, and close all connections. Running requests get ``grace_s`` to finish."""
@@ -153,10 +157,10 @@ class HttpServer:
             self._head_timer = None
         for listener in self._listeners:
             listener.close()
-        if self._handler is not None:
-            self._handler.pre_shutdown()
-            await self._handler.shutdown(grace_s)
-            self._handler = None
+        if self._aiohttp_server is not None:
+            self._aiohttp_server.pre_shutdown()
+            await self._aiohttp_server.shutdown(grace_s)
+            self._aiohttp_server = None
 
     def _close_late_heads(self) -> None:
         loop = asyncio.get_running_loop()

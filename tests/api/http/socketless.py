@@ -33,6 +33,9 @@ class _Wire(asyncio.Transport):
     def is_closing(self):
         return False
 
+    def can_write_eof(self):
+        return False
+
     def get_write_buffer_size(self):
         return 0
 

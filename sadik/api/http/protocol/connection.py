@@ -1,12 +1,12 @@
 """One client's HTTP connection: aiohttp's protocol, with limits on the memory and time a client can take.
 
-aiohttp handles parsing, keep-alive, bounded pipelining and idle timeouts. This module adds a connection
-limit, a timeout and a size limit for the request *head* (request line and headers), a smaller pipeline limit
-to bound its memory, and problem documents for parser errors. Without the timeout, a client that trickles
-headers (Slowloris) would hold its connection for ever.
+aiohttp handles parsing, bounded pipelining and idle timeouts, and ``request_loop.py`` runs the requests. This
+module adds a connection limit, a timeout and a size limit for the request *head* (request line and headers),
+a smaller pipeline limit to bound its memory, and problem documents for parser errors. Without the timeout, a
+client that trickles headers (Slowloris) would hold its connection for ever.
 
-The head timeout runs from the first byte that arrives while no request is being handled, until the next
-request starts. The handler reports the start and end of each request, so nothing here depends on how aiohttp
+The head timeout runs from the first byte that arrives while no request is being handled, until the head
+is complete. The handler reports the start and end of each request, so nothing here depends on how aiohttp
 parses.
 
 A refused connection *lingers*: it is half-closed and discards input for a while, so that the client can read
@@ -20,14 +20,16 @@ import logging
 from dataclasses import dataclass, field
 from typing import Final, cast
 
-from aiohttp import HttpVersion11, web
-from aiohttp.http_exceptions import LineTooLong
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.protocol.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.protocol.probes import ProbeConnection, Probes
-from sadik.api.http.protocol.problems import MEDIA_TYPE, ProblemError, busy, document, raw_response
+from sadik.api.http.protocol.problems import ProblemError, busy, raw_response
+from sadik.api.http.protocol.request_loop import Handler, RequestLoop
+from sadik.env.clock import Clock
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tracebacks import drop_traceback
 from sadik.node.coordinator.resume_guard import ResumeGuard
@@ -55,6 +57,7 @@ class ConnectionSet:
     instruments: HttpInstruments
     resume_guard: ResumeGuard
     load: LoadMonitor
+    clock: Clock
     open: dict[HttpConnection, None] = field(default_factory=dict)
     lingering: int = 0
 
@@ -67,7 +70,7 @@ class ConnectionSet:
                 connection.refuse(ProblemError(408, "TIMEOUT", "timed out reading the request headers"))
 
 
-class HttpConnection(web.RequestHandler):
+class HttpConnection(RequestLoop):
     """The protocol of one connection.
 
     Attributes:
@@ -77,14 +80,19 @@ class HttpConnection(web.RequestHandler):
     """
 
     def __init__(
-        self, server: web.Server, connections: ConnectionSet, loop: asyncio.AbstractEventLoop
+        self,
+        server: web.Server,
+        handler: Handler,
+        connections: ConnectionSet,
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
         limits = connections.limits
         super().__init__(
             server,
+            handler,
             loop=loop,
             keepalive_timeout=limits.idle_timeout_s,
-            access_log=None,  # type: ignore[arg-type]
+            access_log=None,
             max_line_size=limits.line_bytes_max,
             max_field_size=limits.field_bytes_max,
             max_headers=HEADERS_MAX,
@@ -133,7 +141,7 @@ class HttpConnection(web.RequestHandler):
         super().data_received(data)
         if self._messages:
             # A head is complete; what follows it may be a body, which has limits of its own.
-            self._head_bytes = 0
+            self._head_bytes, self.head_since_s = 0, 0.0
             self._body = self._messages[-1][1]
         # The parser bounds the request line and each field; this bounds their sum.
         elif self._head_bytes > self._connections.limits.head_bytes_max and not self.active:
@@ -176,18 +184,11 @@ class HttpConnection(web.RequestHandler):
         # A body refers to its connection, and that cycle would keep its unread bytes in memory.
         self._body = EMPTY_PAYLOAD
 
-    async def start(self) -> None:
-        """Handle requests until the connection closes, then drop the pipelined requests that remain."""
-        try:
-            await super().start()
-        finally:
-            self._messages.clear()
-
     async def admit(self, *, is_write: bool, is_cancellable: bool) -> None:
         """Hold a write while the node resumes from a pause. Raises ``ProblemError`` if its client gave up.
 
         Args:
-            is_cancellable: Cancel the request if its client times out later.
+            is_cancellable: Cancel the request, and so the connection's task, if its client times out later.
         """
         guard = self._connections.resume_guard
         if is_write and guard.is_holding() and guard.hold_if_needed((resumed := asyncio.Event()).set):
@@ -211,12 +212,11 @@ class HttpConnection(web.RequestHandler):
         A socket that is closed while bytes of its client are unread is reset, and the client loses the
         answer. So our side is closed first, and further input is dropped for ``linger_s``.
         """
-        self.refused = True
-        transport = self._socket
-        if transport is None or transport.is_closing():
+        was_refused, self.refused, transport = self.refused, True, self._socket
+        if was_refused or transport is None or transport.is_closing():
             return
         self._connections.instruments.count_problem(problem)
-        transport.write(raw_response(problem))
+        transport.write(raw_response(problem, self._connections.clock.wall_ms()))
         if self._connections.lingering >= _LINGERING_MAX:
             transport.close()
             return
@@ -226,27 +226,12 @@ class HttpConnection(web.RequestHandler):
         if transport.can_write_eof():
             transport.write_eof()
 
-    def handle_error(
-        self,
-        request: web.BaseRequest,
-        status: int = 500,
-        exc: BaseException | None = None,
-        message: str | None = None,
-    ) -> web.StreamResponse:
-        """Build the response to a request that aiohttp could not parse. The connection closes after it."""
-        # aiohttp treats an unparsable request as HTTP/1.0, and would name itself as the server.
-        request._version = HttpVersion11
-        problem = self._refusal(status, exc, message)
-        if exc is not None:
-            drop_traceback(exc)
-        self._connections.instruments.count_problem(problem)
-        headers = {"Content-Type": MEDIA_TYPE, "Server": "sadik"}
-        response = web.Response(status=problem.status, headers=headers, body=document(problem))
-        response.force_close()
-        return response
+    def on_failure(self, error: BaseException) -> None:
+        self.refuse(self._refusal(error))
+        drop_traceback(error)
 
-    def _refusal(self, status: int, error: BaseException | None, message: str | None) -> ProblemError:
-        if status >= 500:
+    def _refusal(self, error: BaseException) -> ProblemError:
+        if not isinstance(error, HttpProcessingError):
             _log.error("a request handler failed", exc_info=error)
             return ProblemError(500, "INTERNAL", "internal error; see the node's log for details", close=True)
         self._connections.instruments.malformed.add()
@@ -254,9 +239,9 @@ class HttpConnection(web.RequestHandler):
             line = len(error.args) > 1 and error.args[1] == self._connections.limits.line_bytes_max
             what, code = ("request line", 414) if line else ("header field", 431)
             return ProblemError(code, "LIMIT", f"the {what} is too long", close=True)
-        if error is not None and error.args == ("Too many headers received",):
+        if error.args == ("Too many headers received",):
             return ProblemError(
                 431, "LIMIT", f"the request has more than {HEADERS_MAX} header fields", close=True
             )
-        reason = (message or "not HTTP").strip().splitlines()[0][:200].rstrip(":")
+        reason = (error.message or "not HTTP").strip().splitlines()[0][:200].rstrip(":")
         return ProblemError(400, "ERR", f"the request is malformed: {reason}", close=True)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
+from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final
 
@@ -170,14 +171,16 @@ def _retry() -> dict[str, str]:
     return {"Retry-After": str(_RETRY_S)}
 
 
-def raw_response(problem: ProblemError) -> bytes:
-    """The bytes of a whole HTTP response with an error, for a connection that then closes."""
+def raw_response(problem: ProblemError, wall_ms: int | None = None) -> bytes:
+    """A whole HTTP response with an error, for a connection that then closes. ``wall_ms`` is its date."""
     body = document(problem)
     lines = [
         f"HTTP/1.1 {problem.status} {HTTPStatus(problem.status).phrase}",
         f"Content-Type: {MEDIA_TYPE}",
         f"Content-Length: {len(body)}",
         *(f"{name}: {text}" for name, text in problem.headers.items()),
+        *([] if wall_ms is None else [f"Date: {formatdate(wall_ms // 1000, usegmt=True)}"]),
+        "Server: sadik",
         "Connection: close",
     ]
     return "\r\n".join(lines).encode() + b"\r\n\r\n" + body

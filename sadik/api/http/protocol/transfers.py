@@ -122,7 +122,7 @@ def send(request: web.BaseRequest, response: Response, wall_ms: int) -> bool:
     else:
         transport.write(head)
         transport.write(body)
-    # aiohttp keeps a connection's last request until the next one, so release a body that was not read.
+    # A connection keeps the body of its last request until the next one, so release what was not read.
     if not content.at_eof() and content.is_eof() and content.exception() is None:
         content.read_nowait()
     return True

@@ -30,6 +30,7 @@ def test_non_http_input_gets_a_problem_document_and_a_close(data: bytes) -> None
     async def test(http: Harness) -> None:
         client, answer = await send_raw(http, data)
         assert problem(answer) == (400, "ERR")
+        assert answer.headers["date"].endswith(" GMT")
         assert await client.closed()
         assert http.sample("sadik_http_malformed_total") == 1
 
@@ -177,9 +178,56 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     run(test)
 
 
-def test_aiohttp_still_has_the_private_fields_that_limit_pipelining() -> None:
-    """If aiohttp renamed them, setting the old names would silently limit nothing."""
-    assert {"_max_msg_queue_size", "_msg_queue_resume_size", "_messages"} <= {*web.RequestHandler.__slots__}
+@pytest.mark.parametrize(
+    ("protocol", "is_pipelined"), [(b"h2c", False), (b"websocket", False), (b"websocket", True)]
+)
+def test_an_upgrade_is_declined_and_the_connection_stays_usable(protocol: bytes, is_pipelined: bool) -> None:
+    """``curl --http2`` and Java's client offer h2c. aiohttp's parser drops a pipeline behind that offer."""
+    offer = (
+        b"GET /health HTTP/1.1\r\n" + HOST_HEADER + b"Connection: Upgrade\r\nUpgrade: %s\r\n\r\n" % protocol
+    )
+    requests = [offer, offer, b"GET /nowhere HTTP/1.1\r\n" + HOST_HEADER + b"\r\n"]
+
+    async def test(http: Harness) -> None:
+        client = await http.connect()
+        if is_pipelined:
+            await client.send(b"".join(requests))
+        for request, status in zip(requests, [200, 200, 404], strict=True):
+            if not is_pipelined:
+                await client.send(request)
+            assert (await client.answer()).status == status
+
+    run(test)
+
+
+@pytest.mark.parametrize("protocol", [b"h2c", b"websocket"])
+def test_a_write_that_offers_an_upgrade_keeps_its_body(protocol: bytes) -> None:
+    async def test(http: Harness) -> None:
+        client = await http.connect()
+        offer = b"Connection: Upgrade\r\nUpgrade: %s\r\nContent-Length: 5\r\n\r\n" % protocol
+        await client.send(b"PUT /v1/kv/b/k HTTP/1.1\r\n" + HOST_HEADER + offer + b"hello")
+        assert (await client.answer()).status == 204
+        assert (await client.request("GET", "/v1/kv/b/k")).body == b"hello"
+
+    run(test)
+
+
+def test_an_upgrade_that_is_answered_before_its_body_does_not_block_the_next_request() -> None:
+    async def test(http: Harness) -> None:
+        client = await http.connect()
+        offer = b"Connection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 5\r\n\r\n"
+        await client.send(b"GET /health HTTP/1.1\r\n" + HOST_HEADER + offer)
+        assert (await client.answer()).status == 200
+        await client.send(b"hello")
+        assert (await client.request("GET", "/health")).status == 200
+
+    run(test)
+
+
+def test_aiohttp_still_has_the_private_fields_that_a_connection_sets() -> None:
+    """If aiohttp renamed them, setting the old names would silently do nothing."""
+    limits = {"_max_msg_queue_size", "_msg_queue_resume_size", "_next_keepalive_close_time"}
+    assert limits | {"_waiter", "_current_request", "_request_in_progress"} <= {*web.RequestHandler.__slots__}
 
 
 def test_pipelined_heads_are_not_read_without_bound() -> None:
