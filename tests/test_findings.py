@@ -122,7 +122,7 @@ def test_cost_of_strong_consistency(tmp_path):
     writes_ms = [row_of(table, sites=1, bucket=bucket)["write_mean_ms"] for bucket in ("exact", "plain")]
     assert writes_ms == approx(stated("a write takes # ms instead of # ms"), rel=0.25)
     strong, eventual = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))
-    stated("takes about twice as long as in an eventually consistent bucket")
+    stated("A `GET` or `SET` therefore takes about twice as long as in an eventually consistent bucket")
     for name in ("read_mean_ms", "write_mean_ms"):
         assert strong[name] / eventual[name] == approx(2, rel=0.3)
     stated(
@@ -164,7 +164,7 @@ def test_the_advice_on_vnodes_agrees_with_the_table_of_cluster_sizes():
     for nodes, (_, _, fullest, *repair_minutes) in rows.items():
         assert fullest == 1
         assert (repair_minutes[-1] == min(repair_minutes)) == (nodes <= largest)
-    nodes, with_many, with_one_coordinator = stated("at # nodes these ratios are # and #")
+    nodes, with_many, with_one_coordinator = stated("At # nodes these ratios are # and #")
     assert rows[nodes][:2] == [with_one_coordinator, with_many]
 
 

@@ -133,6 +133,11 @@ def test_the_manual_for_users_stays_short():
     assert sum(len(page.read_text().split()) for page in pages) <= 32_000
 
 
+def test_the_study_guide_stays_short():
+    """How Sadik itself is tested belongs in docs/inside."""
+    assert sum(len(page.read_text().split()) for page in (DOCS / "study").glob("*.md")) <= 16_000
+
+
 def test_readme_names_the_version():
     """The README says how mature the program is."""
     version, _, _ = sadik.__version__.rpartition(".")

@@ -58,9 +58,10 @@ def test_a_wrong_experiment_is_refused_before_it_runs(varied, complaint):
         Experiment(**varied)
 
 
-def test_the_manual_shows_its_example_in_forty_lines():
+def test_the_manual_quotes_an_example_of_forty_lines():
     example = (DOCS / "studies/fastest-replica.py").read_text()
-    assert f"```py\n{example}```" in (DOCS / "study" / "experiments.md").read_text()
+    run = example[example.index("def run(") :]
+    assert f"```py\n{run}```" in (DOCS / "study" / "experiments.md").read_text()
     assert example.count("\n") <= 40
 
 

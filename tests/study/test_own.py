@@ -16,9 +16,9 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "studies/slow-disks.py"
 
 
-def test_the_manual_shows_its_example():
-    """Verbatim, so that readers copy code that runs."""
-    assert f"```py\n{EXAMPLE.read_text()}```" in (DOCS / "study" / "studies.md").read_text()
+def test_the_manual_links_to_its_example():
+    """Readers start from the file that these tests run."""
+    assert f"](../studies/{EXAMPLE.name})" in (DOCS / "study" / "studies.md").read_text()
 
 
 def test_worker_processes_find_the_functions_of_a_study_file():
