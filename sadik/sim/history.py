@@ -42,6 +42,7 @@ ProcessFault = Literal["crash", "pause", "clock"]
 DiskFault = Literal["power_cut", "sync_failed", "full", "eio", "flip", "torn"]
 Replaced = Literal["derived", "wiped", "restored", "copied"]
 FaultKind = NetworkFault | ProcessFault | DiskFault | Replaced
+FAULT_KINDS: Final = tuple(kind for group in get_args(FaultKind) for kind in get_args(group))
 
 REPLACED: Final[tuple[FaultKind, ...]] = ("wiped", "restored", "copied")
 """The faults that replace a node's disk with an empty, older or foreign one."""
@@ -52,8 +53,8 @@ class Setup:
     """The configuration of a run, and the limits that the checkers apply to it.
 
     Attributes:
-        nodes: Names of all nodes, in the layout or not.
-        n, r, w: The bucket's replicas and default quorums.
+        nodes, sites: The names of all nodes, in the layout or not, and their sites if there are several.
+        n, r, w: The bucket's replicas and default quorums; 0 if one is site-aware, or has changed.
         durability: The sync mode. In ``memory`` no data outlives the process.
         sync_interval_ms, sync_stall_ms: The time between syncs in ``interval``, and the longest sync.
         skew_ms: The largest error of any node's wall clock.
@@ -63,10 +64,10 @@ class Setup:
         detect_within_ms: The time in which a silent node must be suspected; 0 turns the check off.
         false_suspicions_max: The allowed number of suspicions of healthy nodes.
         forgets: Whether nodes may purge tombstones during the run.
-        sites: The site of each of ``nodes``; empty for one site.
-        clients: The names of clients by their numbers, if they have any.
-        title: A short description of the run.
-        bug: The name of the bug that was planted for mutation testing; empty for none.
+        clients: The names of clients by their numbers, if any. An empty one is an unnamed task of a program.
+        title, bug: A short description of the run, and the name of a bug that was planted in it.
+        programs, start_ms: For a simulated program, the sites of its machines without nodes, and its start.
+        failure, failed_ms: The error that has failed a simulated program, and its time.
     """
 
     seed: int = 0
@@ -90,9 +91,13 @@ class Setup:
     clients: tuple[str, ...] = ()
     title: str = ""
     bug: str = ""
+    programs: dict[str, str] = field(default_factory=dict)
+    start_ms: float = NEVER
+    failure: str = ""
+    failed_ms: float = NEVER
 
     def client_name(self, number: int) -> str:
-        return self.clients[number] if 0 <= number < len(self.clients) else f"c{number}"
+        return (self.clients[number] if 0 <= number < len(self.clients) else "") or f"c{number}"
 
 
 class Seen(NamedTuple):

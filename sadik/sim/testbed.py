@@ -465,6 +465,8 @@ class Testbed:
         for senders, receivers in ((inside, outside), (outside, inside)):
             self._note_fault(Fault("split", true_ms(self._loop), nodes=senders, others=receivers), ends=heal)
 
+    split = cut
+
     def cut_one_way(
         self, senders: Sequence[SimNode], receivers: Sequence[SimNode], *, heal: bool = False
     ) -> None:

@@ -1,4 +1,4 @@
-"""Parses and injects the faults of a setting, such as ``kill:3`` or ``split:2@5-65``.
+"""Parses and injects the faults of a setting, such as ``crash:3`` or ``split:2@5-65``.
 
 The syntax is ``KIND[:SIZE][@BEGIN[-END]]``, with times in seconds since the start of the load. A fault
 affects the last SIZE nodes, or the last SIZE sites for ``cut``. ``split`` is a network partition between
@@ -13,14 +13,14 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from sadik.errors import InvalidRequest
+from sadik.sim.fault_names import known_name
 from sadik.sim.nodes.node import SimNode
 from sadik.sim.testbed import Testbed
 
 NO_FAULT: Final = "none"
 _SECONDS: Final = r"([0-9]{1,8}(?:\.[0-9]+)?)s?"
-_WORD: Final = re.compile(
-    rf"(kill|stop|freeze|split|cut)(?::([0-9]{{1,3}}))?(?:@{_SECONDS}(?:-{_SECONDS})?)?"
-)
+_KINDS: Final = ("kill", "stop", "freeze", "split", "cut")
+_WORD: Final = re.compile(rf"([a-z]+)(?::([0-9]{{1,3}}))?(?:@{_SECONDS}(?:-{_SECONDS})?)?")
 _BEGIN_AT: Final = 0.25
 """By default a fault begins after this share of the load."""
 
@@ -61,13 +61,13 @@ def faults_of(text: str, nodes: int, sites: int, seconds: float) -> list[Planned
     """Parse faults that are joined by ``+``, for a cluster and a load. Raises InvalidRequest."""
     faults = []
     for word in () if text == NO_FAULT else text.replace(" ", "").split("+"):
-        if not (found := _WORD.fullmatch(word)):
+        if not (found := _WORD.fullmatch(word)) or (kind := known_name(found[1], _KINDS)) not in _KINDS:
             raise InvalidRequest(
-                f"invalid fault {word!r}: expected none, or kill, stop, freeze, split or cut, as in "
+                f"invalid fault {word!r}: expected none, or crash, stop, pause, split or cut, as in "
                 "split:3@5-65"
             )
         begin_s, end_s = float(found[3] or _BEGIN_AT * seconds), float(found[4]) if found[4] else None
-        fault = PlannedFault(found[1], int(found[2] or 1), begin_s, end_s)
+        fault = PlannedFault(kind, int(found[2] or 1), begin_s, end_s)
         field, most = ("sites", sites) if fault.kind == "cut" else ("nodes", nodes)
         if not 0 < fault.size < most:
             raise InvalidRequest(

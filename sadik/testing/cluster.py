@@ -274,6 +274,8 @@ class Cluster:
         self._sides = [*named, frozenset(self.nodes.keys() - set(mentioned))]
         self._wait_for_links()
 
+    crash, cut = kill, split
+
     def heal(self) -> None:
         """Let all nodes see each other again."""
         self._sides = []

@@ -8,6 +8,8 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
+from sadik.sim.fault_names import known_name
+
 REPLICAS: Final = 3
 """The default number of replicas. A larger cluster has fallbacks."""
 SPARES: Final = 2
@@ -61,6 +63,9 @@ class Act:
     after_s: float = 0.0
     seed: int = 0
     at: str = ""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "kind", known_name(self.kind, ("split", "kill", "pause", "clock")))
 
     def __str__(self) -> str:
         return f"{self.kind} at {self.at}" if self.at else self.kind

@@ -7,7 +7,8 @@ from typing import Final
 
 from sadik.config import SyncMode
 from sadik.members.placements import Placement
-from sadik.sim.history import FaultKind
+from sadik.sim.fault_names import known_name
+from sadik.sim.history import FAULT_KINDS, FaultKind
 from sadik.sim.profiles.workload import DEFAULT_WORKLOADS
 from sadik.sim.records.sometimes import RARE, STRONG_RARE_STATES
 from sadik.sim.shape import Shape, shipped
@@ -81,6 +82,9 @@ class Profile:
     placements: tuple[Placement, ...] = ()
     strong_copies: tuple[int, ...] = ()
     reaches: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "faults", tuple(known_name(kind, FAULT_KINDS) for kind in self.faults))
 
     @property
     def busy_s(self) -> float:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, fields
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -11,7 +11,8 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.sim.clients.changes import ChangeVerb
 from sadik.sim.clients.queues import QueueVerb
 from sadik.sim.exact.steps import StrongStep
-from sadik.sim.history import FaultKind
+from sadik.sim.fault_names import known_name
+from sadik.sim.history import FAULT_KINDS, FaultKind
 from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import Shape
 
@@ -172,6 +173,10 @@ def decode_plan(data: bytes) -> Plan:
         ValueError: These are not the bytes of a plan.
     """
     try:
-        return msgspec.json.decode(data, type=Plan)
+        document = msgspec.json.decode(data, type=dict[str, Any])
+        for fault in msgspec.convert(document.get("disturbances", []), list[Any]):
+            if isinstance(fault, dict) and isinstance(kind := fault.get("kind"), str):
+                fault["kind"] = known_name(kind, FAULT_KINDS)
+        return msgspec.json.decode(msgspec.json.encode(document), type=Plan)
     except DECODE_ERRORS as error:
         raise ValueError(str(error)) from None

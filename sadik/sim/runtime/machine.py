@@ -95,6 +95,17 @@ class Machine:
         self.is_paused = False
         self._loop.resume(self.process)
 
+    # The synonyms of ``fault_names.py``.
+
+    def crash(self) -> None:
+        self.kill()
+
+    def freeze(self) -> None:
+        self.pause()
+
+    def thaw(self) -> None:
+        self.resume()
+
     def _end_run(self, *, silent: bool, whole: bool = False) -> None:
         if not self.process.alive:
             return

@@ -50,6 +50,7 @@ from sadik.errors import InvalidContext, InvalidRequest, SadikError
 from sadik.kernels.buffers import Buffer
 from sadik.sim.clients.client import client_host
 from sadik.sim.clients.replies import Connections
+from sadik.sim.fault_names import known_name
 from sadik.sim.history import History, Setup
 from sadik.sim.nodes.cluster import FORMED_S, NotInTime, SimCluster, formed_disks, without_logs
 from sadik.sim.nodes.node import SimNode
@@ -245,10 +246,10 @@ class Stage:
             await self._ask(found[1], self._node(found[2]), _split_words(found[3]))
             return self._lines
         verb, *words = line.split()
-        act = getattr(self, f"_do_{verb.replace('-', '_')}", None)
-        if act is None:
+        commands = [name.removeprefix("_do_") for name in vars(Stage) if name.startswith("_do_")]
+        if (command := known_name(verb.replace("-", "_"), commands)) not in commands:
             raise InvalidRequest(f"unknown command {verb!r}")
-        waits: Coroutine[Any, Any, None] | None = act(words)
+        waits: Coroutine[Any, Any, None] | None = getattr(self, f"_do_{command}")(words)
         if waits is not None:
             await waits
         return self._lines
