@@ -7,10 +7,11 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Message:
-    """One frame between nodes, or one write between a client and a node.
+    """One frame between nodes, or one write between a client and a node, or between simulated programs.
 
     Attributes:
-        kind: The frame's, such as ``SETS`` or ``SETS reply``; ``request`` or ``answer`` for a client.
+        kind: The frame's, such as ``SETS`` or ``SETS reply``; ``request`` or ``answer`` for a client, and
+            ``program`` for a program.
         size: Bytes of the payload, before compression.
         keys, text: Its keys and its content, abbreviated for display.
         arrived_ms: When the receiver got the last byte; -1 if it never did.

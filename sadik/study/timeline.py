@@ -30,7 +30,7 @@ def page_of(run: History, keys: Sequence[bytes] = ()) -> str:
     """Render the timeline of a run as HTML, for the given keys or for all.
 
     Raises:
-        InvalidRequest: The run has no request, or none of such a key.
+        InvalidRequest: The run has nothing to show, or no request for such a key.
     """
     # Escape "<", so that no value can close the <script> element.
     data = json.dumps(data_of(run, keys), separators=(",", ":")).replace("<", "\\u003c")
@@ -54,18 +54,20 @@ class _TimelineRequest(NamedTuple):
 
 
 def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
-    """The JSON data of the timeline. Times are ms since the first request, and None means never."""
+    """The JSON data of the timeline. None means never.
+
+    Times are ms since the start of a simulated program, or else since the first request.
+    """
     requests_by_key: dict[bytes, list[_TimelineRequest]] = {}
     for key, request in _requests(run):
         requests_by_key.setdefault(key, []).append(request)
     if missing := [key for key in keys if key not in requests_by_key]:
         raise InvalidRequest(f"has no request for the key {missing[0].decode(errors='replace')!r}")
-    if not requests_by_key:
-        raise InvalidRequest("has no reads or writes")
-    zero_ms, setup = (
-        min(request.start_ms for key_requests in requests_by_key.values() for request in key_requests),
-        run.setup,
-    )
+    setup, zero_ms = run.setup, run.setup.start_ms
+    if zero_ms < 0:
+        if not requests_by_key:
+            raise InvalidRequest("has no reads or writes")
+        zero_ms = min(request.start_ms for requests in requests_by_key.values() for request in requests)
 
     def at(time_ms: float) -> float | None:
         return None if time_ms < 0 else round(time_ms - zero_ms, 3)
@@ -74,18 +76,14 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     for holding in sorted(run.holdings, key=lambda holding: holding.at_ms):
         held.setdefault(holding.key, []).append(holding)
     sent: dict[str, list[list[Any]]] = {}
+    of_programs: list[list[Any]] = []
     for message in sorted(run.messages, key=lambda sent_message: sent_message.sent_ms):
-        if message.sender in setup.nodes and message.receiver in setup.nodes:
+        row = [at(message.sent_ms), at(message.arrived_ms), message.sender, message.receiver, message.text]
+        if message.kind == "program":
+            of_programs.append(row)
+        elif message.sender in setup.nodes and message.receiver in setup.nodes:
             for name in dict.fromkeys(message.keys):
-                sent.setdefault(name, []).append(
-                    [
-                        at(message.sent_ms),
-                        at(message.arrived_ms),
-                        message.sender,
-                        message.receiver,
-                        message.text,
-                    ]
-                )
+                sent.setdefault(name, []).append(row)
     found, sites = of_run(run), dict(zip(setup.nodes, setup.sites, strict=False))
     accesses = by_key(found.accesses)
     remarks = {
@@ -132,12 +130,21 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
             }
         )
     labels = Counter(row[-1]["label"] for page in pages for row in page["requests"] if row[-1])
+    sites |= {name: site for name, site in setup.programs.items() if site}
+    machines = [
+        *dict.fromkeys([*setup.nodes, *setup.programs, *(name for row in of_programs for name in row[2:4])])
+    ]
+    site_order = [*sites.values(), None]
     return {
         "title": _title(setup),
         "origin": setup.profile if setup.profile.startswith("seed ") else "",
         "summary": _summary(setup, labels),
-        # Group the nodes by site.
-        "nodes": sorted(setup.nodes, key=lambda node: setup.sites.index(sites[node]) if node in sites else 0),
+        # Group the machines by site.
+        "nodes": sorted(machines, key=lambda machine: site_order.index(sites.get(machine))),
+        "programs": [machine for machine in machines if machine not in setup.nodes],
+        "program_messages": of_programs,
+        "in_seconds": setup.start_ms >= 0,
+        "failure": [at(setup.failed_ms), setup.failure] if setup.failure else None,
         "sites": sites,
         "faults": [
             [at(fault.start_ms), at(fault.end_ms), fault.nodes, _format_fault(fault)] for fault in run.faults
@@ -203,7 +210,7 @@ def _summary(setup: Setup, labels: Mapping[str, int]) -> str:
     """Describe the cluster, the planted bug, and the numbers of labelled reads."""
     sites = list(dict.fromkeys(setup.sites))
     where = f" at the sites {', '.join(sites[:-1])} and {sites[-1]}" if len(sites) > 1 else ""
-    sentences = [f"The cluster has {_plural(len(setup.nodes), 'node')}{where}."]
+    sentences = [f"The cluster has {_plural(len(setup.nodes), 'node')}{where}."] if setup.nodes else []
     if setup.n and setup.r and setup.w:
         sentences.append(
             f"A key has {_plural(setup.n, 'replica')}. "

@@ -18,6 +18,7 @@ from sadik.env.awaiting import settle
 from sadik.errors import Unavailable
 from sadik.node.embedded_node import EmbeddedNode
 from sadik.sim.programs.journal import Journal
+from sadik.sim.programs.network import ProgramNetwork
 from sadik.sim.runtime.loop import PROCESS, Abandoned
 from sadik.sim.runtime.machine import Machine
 
@@ -31,13 +32,16 @@ class ProgramMachine(Machine):
     """A machine that runs one program.
 
     Attributes:
+        has_node: A node has been opened on it.
         program: Each start runs it. None once it has returned.
         is_ready: The run has got far enough for faults to strike it.
         ready: Has the outcome of the run's start.
         ended: Done when the run has ended, for whatever reason.
     """
 
+    _network: ProgramNetwork
     site = ""
+    has_node = False
     program: Program | None = None
     is_ready = False
     ready: asyncio.Future[None]
@@ -48,7 +52,7 @@ class ProgramMachine(Machine):
         self._begin_run()
         self.is_ready = False
         self.ready, self.ended = self._loop.create_future(), self._loop.create_future()
-        self._loop.spawn(self.process, self._run(self.program))
+        self._main = self._loop.spawn(self.process, self._run(self.program))
 
     def report_ready(self) -> None:
         self.is_ready = True
@@ -70,6 +74,7 @@ class ProgramMachine(Machine):
         except BaseException as error:  # noqa: BLE001  The story gets it.
             error.add_note(f"on the simulated machine {self.name}")
             self._loop.call_exception_handler({"message": "a program has failed", "exception": error})
+        self._network.exited(self.process)
         self._end_run(silent=False)
 
     def _end_run(self, *, silent: bool, whole: bool = False) -> None:
@@ -98,7 +103,9 @@ class SimulatedNode:
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(object.__getattribute__(self, "_node"), name)
         if name in ("get", "put", "delete"):
-            return partial(self._journal.record, self._machine.name, attribute, partial(self._call, name))
+            return partial(
+                self._journal.record, self._machine.name, self._node, name, partial(self._call, name)
+            )
         return partial(self._call, name) if inspect.iscoroutinefunction(attribute) else attribute
 
     def list_keys(self, **options: bytes) -> AsyncIterator[bytes]:
@@ -111,6 +118,8 @@ class SimulatedNode:
         if PROCESS.get(None) is self._process:
             return await work
         task = asyncio.get_running_loop().create_task(work, context=self._process.context.copy())
+        # The caller may be cancelled, paused or killed before it retrieves an error.
+        task.add_done_callback(lambda _: task.cancelled() or task.exception(), context=self._process.context)
         try:
             await asyncio.wait([task, self._ended], return_when=asyncio.FIRST_COMPLETED)
         finally:

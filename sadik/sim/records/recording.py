@@ -43,7 +43,7 @@ class NetworkRecorder:
         self._names = names
         self._captions = Captions(names)
         self._keys_by_connection: dict[int, tuple[str, ...]] = {}
-        network.recorded = lambda *arguments: _RecordedStream(self, *arguments)
+        network.recorded = lambda *arguments: RecordedStream(self, *arguments)
 
     def now_ms(self) -> float:
         return true_ms(self._loop)
@@ -125,7 +125,7 @@ class Recorder(NetworkRecorder):
         holdings.sort(key=lambda held: held.at_ms)
 
 
-class _RecordedStream(ServedStream):
+class RecordedStream(ServedStream):
     """Tells a recorder of each write, and notes when its last byte is delivered."""
 
     def __init__(self, recorder: NetworkRecorder, *arguments: Any) -> None:
@@ -147,13 +147,13 @@ class _RecordedStream(ServedStream):
             try:
                 return self._recorder.frames_sent(self._sender, self._receiver, self._reader.feed(data))
             except ProtocolError:
-                # A simulated program may speak its own protocol between machines.
+                # A node's seed may be the address of some other server.
                 self._reader = None
         return self._recorder.words_sent(self._sender, self._receiver, self._number, data)
 
     def arrive(self) -> None:
         sender = self.other
-        assert isinstance(sender, _RecordedStream)
+        assert isinstance(sender, RecordedStream)
         undelivered, is_open = sender._undelivered_bytes, not self._closing
         super().arrive()
         if is_open:

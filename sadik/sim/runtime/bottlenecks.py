@@ -54,6 +54,9 @@ class BottleneckLatency:
 
     Args:
         latency_s: Draws the time of one way without the bottleneck.
+
+    Attributes:
+        bottleneck: May be replaced between messages.
     """
 
     def __init__(
@@ -65,7 +68,7 @@ class BottleneckLatency:
         rng: random.Random,
     ) -> None:
         self._path = path
-        self._bottleneck = bottleneck
+        self.bottleneck = bottleneck
         self._latency_s = latency_s
         self._now_s = now_s
         self._rng = rng
@@ -75,7 +78,7 @@ class BottleneckLatency:
     def __call__(self) -> float:
         # A path counts the bytes of a message before it draws the time.
         length, self._seen_bytes = self._path.sent_bytes - self._seen_bytes, self._path.sent_bytes
-        link, now_s, latency_s = self._bottleneck, self._now_s(), self._latency_s()
+        link, now_s, latency_s = self.bottleneck, self._now_s(), self._latency_s()
         packets = max(1, -(-length // _PAYLOAD_BYTES))
         pause_s, self._last_s = now_s - self._last_s, now_s
         late_s, again = 0.0, 0

@@ -14,6 +14,7 @@ import contextvars
 import inspect
 import random
 import socket
+import sys
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -77,6 +78,8 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         streams: The network, which makes connections and listeners; None if there is none.
     """
 
+    task_class: type[SimTask[Any]] = SimTask
+
     def __init__(self, rng: random.Random | None = None) -> None:
         asyncio.BaseEventLoop.__init__(self)
         Scheduler.__init__(self, rng or random.Random(0))
@@ -100,7 +103,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         """Create a task. It never starts eagerly, although aiohttp asks for that on Python 3.14."""
         if context is None:
             context = contextvars.copy_context()
-        task: SimTask[Any] = SimTask(coro, loop=self, name=str(name or "task"), context=context)
+        task: SimTask[Any] = self.task_class(coro, loop=self, name=str(name or "task"), context=context)
         task.process = context.get(PROCESS, self.harness)
         return task
 
@@ -119,7 +122,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
             return
         process.alive = False
         # Keep the tasks referenced. Otherwise Python would close their coroutines, and run their cleanup.
-        self._retain_dead_tasks(task for task in asyncio.all_tasks(self) if task.process is process)  # type: ignore[attr-defined]
+        self._retain_dead_tasks(task for task in asyncio.all_tasks(self) if process_of(task) is process)
         process.ready.clear()
 
     def abandon(self) -> None:
@@ -169,28 +172,28 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Any = None
     ) -> NoReturn:
-        _refuse("a thread")
+        refuse("a thread")
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Any, *args: Any
     ) -> NoReturn:
-        _refuse("a thread")
+        refuse("a thread")
 
     def add_reader(  # type: ignore[override]
         self, fd: Any, callback: Any, *args: Any
     ) -> NoReturn:
-        _refuse("a real socket")
+        refuse("a real socket")
 
     def add_writer(  # type: ignore[override]
         self, fd: Any, callback: Any, *args: Any
     ) -> NoReturn:
-        _refuse("a real socket")
+        refuse("a real socket")
 
     async def getaddrinfo(self, *args: Any, **named: Any) -> NoReturn:
-        _refuse("a DNS lookup")
+        refuse("a DNS lookup")
 
     async def _make_subprocess_transport(self, *args: Any, **named: Any) -> NoReturn:
-        _refuse("a subprocess")
+        refuse("a subprocess")
 
     def _write_to_self(self) -> None:
         """Do nothing, because the loop never blocks in a system call."""
@@ -199,10 +202,17 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         """Do nothing, because the loop has no selector."""
 
 
-def _refuse(what: str) -> NoReturn:
-    raise SimulationError(
-        f"{what} is not possible in a simulation: only the event loop's own calls run in virtual time"
-    )
+def refuse(what: str, advice: str = "only the event loop's own calls run in virtual time") -> NoReturn:
+    raise SimulationError(f"{what} is not possible in a simulation: {advice}")
+
+
+def process_of(task: asyncio.Task[Any]) -> Process | None:
+    """The process of a task. aiohttp makes tasks without the loop on Python 3.12 and 3.13."""
+    if isinstance(task, SimTask):
+        return task.process
+    if sys.version_info >= (3, 12):
+        return task.get_context().get(PROCESS)
+    return None
 
 
 def _unwind(work: Any) -> None:
@@ -230,7 +240,7 @@ def _forbid_threads_and_sockets() -> Iterator[None]:
     def guarded(original: Callable[..., None], what: str) -> Any:
         def call(*args: Any, **named: Any) -> None:
             if threading.get_ident() == simulating:
-                _refuse(what)
+                refuse(what)
             original(*args, **named)
 
         return call

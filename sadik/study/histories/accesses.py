@@ -78,6 +78,7 @@ class Accesses:
         run: The run file, if the history is one.
         exact: The requests to a strongly consistent bucket, sorted by start time.
         notes: A sentence for each other part of the file that is left out. Such a part changes no verdict.
+        unnamed: The clients that are single tasks of a program. One real client may have several.
     """
 
     accesses: list[Access]
@@ -87,6 +88,7 @@ class Accesses:
     exact: list[ExactRequest] = field(default_factory=list)
     gaps: list[UnjudgedPart] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    unnamed: frozenset[str] = frozenset()
 
 
 def is_cut_short(text: str) -> bool:
@@ -122,6 +124,7 @@ def of_run(history: History) -> Accesses:
             buckets does not know.
     """
     _check_requests(history)
+    setup = history.setup
     first_flush_ms = min(
         (flush.start_ms for flush in history.flushes if flush.outcome != "refused"), default=inf
     )
@@ -149,7 +152,7 @@ def of_run(history: History) -> Accesses:
         else:
             access = Access(
                 operation.number,
-                history.setup.client_name(operation.session),
+                setup.client_name(operation.session),
                 operation.key,
                 "write" if operation.writes else "read",
                 operation.start_ms,
@@ -181,6 +184,7 @@ def of_run(history: History) -> Accesses:
             for cause, some in missing.items()
         ],
         notes=without_effect(idle),
+        unnamed=frozenset(setup.client_name(number) for number, name in enumerate(setup.clients) if not name),
     )
 
 

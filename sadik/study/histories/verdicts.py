@@ -31,6 +31,7 @@ _CAUSE_NO_ORDER: Final = "the strongly consistent requests of the key could not 
 _CAUSE_UNWRITTEN: Final = "the value was never written"
 _CAUSE_TOO_LONG: Final = f"the history has more than {WRITES_MAX:,} writes"
 _CAUSE_UNTIMED: Final = "some lines have no :time in nanoseconds"
+_CAUSE_UNNAMED: Final = "the program has not named its clients with sadik.sim.programs.as_client"
 _CAUSE_GAVE_UP: Final = "the linearizability search reached its limit"
 
 Breaks = Callable[[Sequence[Access]], bool]
@@ -113,18 +114,16 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
     if sum(access.kind != "read" for access in distinct_accesses) > WRITES_MAX:
         verdicts += [verdict(name, 0, (), Counter({_CAUSE_TOO_LONG: total})) for name in GUARANTEES]
     else:
+        doubtful = {read for read in reads if read.key in distinct and not linearizable[read.key]} - {
+            *invented
+        }
         for name, broken in broken_guarantees(distinct_accesses).items():
             example = _smallest_example(
                 distinct_accesses, broken, partial(_reads_that_break, name), one_key=False
             )
-            verdicts.append(
-                verdict(
-                    name,
-                    len(broken),
-                    example,
-                    unjudged_cross_key if name in _ACROSS_KEYS else unjudged_session,
-                )
-            )
+            causes = (unjudged_cross_key if name in _ACROSS_KEYS else unjudged_session).copy()
+            causes[_CAUSE_UNNAMED] = len(_of_unknown_sessions(history, doubtful, name) - {*broken})
+            verdicts.append(verdict(name, len(broken), example, causes))
     bounds = {
         f"at most {versions} version{'s' * (versions != 1)} behind": partial(_stale_reads, versions, inf),
         f"at most {age_ms:g} ms behind": partial(_stale_reads, inf, age_ms),
@@ -144,6 +143,14 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
         else:
             verdicts.append(verdict(model, 0, (), Counter({_CAUSE_UNTIMED: total})))
     return [*verdicts, _linearizability_verdict(history, linearizable, groups)]
+
+
+def _of_unknown_sessions(history: Accesses, reads: set[Access], guarantee: str) -> set[Access]:
+    """The reads that could break a guarantee if several unnamed tasks were one client."""
+    if guarantee in _ACROSS_KEYS:
+        # These guarantees also depend on the sessions of the writers.
+        return reads if history.unnamed else set()
+    return {read for read in reads if read.client in history.unnamed}
 
 
 def _linearizability_verdict(

@@ -1,0 +1,103 @@
+"""Finds the failures of a simulated program that raise no error in its story, and explains timeouts."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import sysconfig
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+import sadik
+from sadik.sim.runtime.loop import VirtualLoop, process_of
+
+_LIBRARIES: Final = (
+    *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
+    f"{Path(sadik.__file__).parent}/",
+)
+_TASKS_SHOWN: Final = 20
+
+
+@contextmanager
+def without_collector() -> Iterator[Callable[[], list[Any]]]:
+    """Stop the garbage collector, whose finalizers would run at other moments in each run.
+
+    Yields:
+        A function that lists the objects created since, and possibly older ones.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    collections = gc.get_stats()
+    try:
+        # Objects stay in the youngest generation, unless the program calls ``gc.collect``.
+        yield lambda: gc.get_objects(0 if gc.get_stats() == collections else None)
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, BaseException]]:
+    """Take the errors of tasks and futures that nobody has retrieved, with their loop times, oldest first.
+
+    asyncio reports such an error only when its future is destroyed, which a reference prevents.
+    """
+    found = [
+        thing for thing in objects if issubclass(type(thing), asyncio.Future | asyncio.StreamReaderProtocol)
+    ]
+    # A stream keeps the error of its connection for ``wait_closed``, which is optional.
+    optional = {id(getattr(thing, "_closed", None)) for thing in found}
+    failed = [
+        (min(getattr(future, "ended_s", loop.now_s), loop.now_s), future.exception())
+        for future in found
+        if getattr(future, "_log_traceback", False)
+        and future.get_loop() is loop
+        and id(future) not in optional
+    ]
+    return sorted(failed, key=lambda failure: failure[0])
+
+
+@contextmanager
+def reporting_logged_assertions(fail: Callable[[BaseException], None]) -> Iterator[None]:
+    """Report each ``AssertionError`` that is logged. Servers such as aiohttp's only log a handler's error."""
+    make_record = logging.getLogRecordFactory()
+
+    def make_and_check(*arguments: Any, **named: Any) -> logging.LogRecord:
+        record = make_record(*arguments, **named)
+        if isinstance(record.exc_info, tuple) and isinstance(error := record.exc_info[1], AssertionError):
+            fail(error)
+        return record
+
+    logging.setLogRecordFactory(make_and_check)
+    try:
+        yield
+    finally:
+        logging.setLogRecordFactory(make_record)
+
+
+def waiting_tasks(loop: VirtualLoop) -> list[str]:
+    """One line for each place in the program's own code at which tasks wait."""
+    places: Counter[str] = Counter()
+    for task in asyncio.all_tasks(loop):
+        frames = [frame for frame in _frames(task) if not frame.f_code.co_filename.startswith(_LIBRARIES)]
+        if frames:
+            process = process_of(task) or loop.harness
+            machine = "the story" if process is loop.harness else process.name.rpartition(".")[0]
+            calls = (
+                f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})" for frame in frames
+            )
+            places[f"{machine}{' (paused)' if process.paused else ''}: {' > '.join(calls)}"] += 1
+    lines = [place if tasks == 1 else f"{place}, {tasks} tasks" for place, tasks in sorted(places.items())]
+    return lines if len(lines) <= _TASKS_SHOWN else [*lines[:_TASKS_SHOWN], "..."]
+
+
+def _frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+    """The frames of a task's coroutines, outermost first. ``Task.get_stack`` has only that one."""
+    coroutine: object = task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = getattr(coroutine, "cr_await", None)

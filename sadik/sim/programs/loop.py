@@ -1,0 +1,179 @@
+"""The event loop of simulated programs. Each call of asyncio either works or raises ``SimulationError``."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+import warnings
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final, TypeVar
+from unittest.mock import patch
+
+from aiohttp import ThreadedResolver
+
+from sadik.sim.programs.network import ProgramNetwork, SimulatedSocket
+from sadik.sim.runtime.loop import PROCESS, SimTask, SimulationError, VirtualLoop, refuse
+from sadik.sim.runtime.network import Factory, SimulatedListener
+
+T = TypeVar("T")
+
+_BACKLOG: Final = 100
+_USE_TCP: Final = "use asyncio's TCP streams or transports"
+
+
+def warn_of_no_effect(what: str, reason: str) -> None:
+    warnings.warn(f"{what} has no effect in this simulation: {reason}", stacklevel=3)
+
+
+class ProgramTask(SimTask[T]):
+    """A task that remembers when it ended, and whose error ``cancel`` does not hide."""
+
+    ended_s = float("inf")
+
+    def cancel(self, msg: Any = None) -> bool:
+        return not self.done() and super().cancel(msg)
+
+
+class _ListeningSocket(SimulatedSocket):
+    def __init__(self, listener: SimulatedListener) -> None:
+        super().__init__(listener.address)
+        self.listener = listener
+
+
+def _refused(what: str, advice: str = _USE_TCP) -> Any:
+    return lambda *_, **__: refuse(what, advice)
+
+
+class ProgramLoop(VirtualLoop):
+    """Serves asyncio's TCP interfaces from a ``ProgramNetwork``, and reports the errors that nobody awaits.
+
+    Attributes:
+        failed: Gets the first such error as its result.
+        run_node: The hook through which ``open_node`` runs a node on a simulated machine.
+    """
+
+    task_class = ProgramTask
+    streams: ProgramNetwork
+    run_node: Callable[..., Any]
+
+    def __init__(self, rng: random.Random) -> None:
+        super().__init__(rng)
+        self.failed: asyncio.Future[BaseException] = self.create_future()
+
+    # Errors.
+
+    def fail(self, error: BaseException) -> None:
+        if not self.failed.done():
+            self.failed.set_result(error)
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Fail the run, even if the program has set a handler that would only log the error."""
+        self.fail(context.get("exception") or SimulationError(context["message"]))
+
+    def create_task(self, coro: Any, **options: Any) -> SimTask[Any]:
+        task = super().create_task(coro, **options)
+        task.add_done_callback(self._on_task_end, context=task.process.context)
+        return task
+
+    def _on_task_end(self, task: Any) -> None:
+        task.ended_s = self.now_s
+        # ``gather(return_exceptions=True)`` must not hide that the task could not be simulated.
+        if isinstance(task._exception, SimulationError):
+            self.fail(task._exception)
+
+    # TCP.
+
+    async def create_server(
+        self,
+        protocol_factory: Factory,
+        host: str | Sequence[str] | None = None,
+        port: int | str | None = None,
+        *,
+        start_serving: bool = True,
+        **options: Any,
+    ) -> asyncio.Server:
+        _check_options(options)
+        hosts = [host or ""] if isinstance(host, str | None) else host
+        listener = await self.streams.bind(protocol_factory, hosts, int(port or 0))
+        sockets: Any = [_ListeningSocket(listener)]
+        server = asyncio.Server(self, sockets, protocol_factory, None, _BACKLOG, None)
+        if start_serving:
+            await server.start_serving()
+        return server
+
+    def _start_serving(
+        self, factory: Factory, sock: _ListeningSocket, ssl: None, server: Any, *_: Any
+    ) -> None:
+        """Called by ``asyncio.Server``, like ``_stop_serving``."""
+        self.streams.accept(sock.listener, server)
+
+    def _stop_serving(self, sock: _ListeningSocket) -> None:
+        sock.listener.close()
+
+    async def create_connection(  # type: ignore[override]
+        self, protocol_factory: Factory, host: str = "", port: int | str = 0, **options: Any
+    ) -> Any:
+        if isinstance(options.get("sock"), SimulatedSocket):
+            host, port = options.pop("sock").getpeername()
+        _check_options(options)
+        return await self.streams.connect(protocol_factory, host, int(port))
+
+    async def getaddrinfo(self, host: str | bytes | None, port: Any, **hints: Any) -> Any:
+        name = host.decode() if isinstance(host, bytes) else host or ""
+        endpoint = self.streams.resolve(name, int(port or 0))
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", endpoint)]
+
+    # Signals.
+
+    def add_signal_handler(self, *handler: Any, **named: Any) -> None:
+        """Accept the handler of a service. No fault sends a signal that a process could handle."""
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        return True
+
+    # Calls that cannot be simulated.
+
+    def stop(self) -> None:
+        if PROCESS.get(None) is not None:
+            refuse("loop.stop", "all machines share the loop, so return from the program instead")
+        super().stop()
+
+    create_datagram_endpoint = _refused("UDP")
+    create_unix_server = create_unix_connection = _refused("a Unix socket")
+    connect_read_pipe = connect_write_pipe = _refused("a pipe")
+    connect_accepted_socket = remove_reader = remove_writer = _refused("a real socket")
+    sock_accept = sock_connect = sock_sendall = sock_sendfile = sock_sendto = _refused("a real socket")
+    sock_recv = sock_recv_into = sock_recvfrom = sock_recvfrom_into = _refused("a real socket")
+    sendfile = _refused("sendfile", "write the file's bytes")
+    start_tls = _refused("start_tls", "simulate the program without TLS")
+    getnameinfo = _refused("a reverse DNS lookup", "use the address")
+    set_task_factory = _refused("a task factory", "the simulator makes the tasks itself")
+
+
+def _check_options(options: dict[str, Any]) -> None:
+    """Refuse or warn of the options that would make a real connection behave differently."""
+    if options.get("sock") is not None:
+        refuse("a real socket", "pass a host and a port")
+    for name, reason in (
+        ("ssl", "connections are not encrypted, and certificates are not checked"),
+        ("local_addr", "a connection has the address of its machine"),
+        ("reuse_port", "only one server can listen on a port"),
+    ):
+        if options.get(name):
+            warn_of_no_effect(name, reason)
+
+
+@contextmanager
+def aiohttp_without_sockets() -> Iterator[None]:
+    """Make aiohttp's client resolve and connect through the loop. By itself it opens real sockets."""
+
+    async def start_connection(addr_infos: Sequence[Any], **options: Any) -> SimulatedSocket:
+        return SimulatedSocket(("", 0), addr_infos[0][-1][:2])
+
+    with (
+        patch("aiohappyeyeballs.start_connection", start_connection),
+        patch("aiohttp.connector.DefaultResolver", ThreadedResolver),
+    ):
+        yield

@@ -1,0 +1,205 @@
+"""The network of simulated programs: their addresses, sockets and connections.
+
+A program keeps its real addresses, although each of its nodes runs on another simulated machine. An address
+leads to the machine that last listened on it, and a machine's name is a host name, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+from sadik.env.names import HostNames
+from sadik.settings import Address
+from sadik.sim.history import History
+from sadik.sim.inner_records import Message
+from sadik.sim.records.recording import NetworkRecorder, RecordedStream
+from sadik.sim.records.trace import EventLog
+from sadik.sim.records.words import text
+from sadik.sim.runtime.loop import PROCESS, Process, VirtualLoop, refuse
+from sadik.sim.runtime.network import Factory, Network, SimulatedListener
+from sadik.sim.runtime.stream import WINDOW_BYTES, SimulatedStream
+
+Endpoint = tuple[str, int]
+
+_LOOPBACK: Final = "127.0.0.1"
+_OWN_HOSTS: Final = ("localhost", _LOOPBACK, "::1", "0.0.0.0", "::", "")
+"""The hosts by which a machine connects to itself."""
+
+
+class ProgramNetwork(Network):
+    """Resolves the addresses of programs, and records their messages in a history.
+
+    Attributes:
+        peer_endpoints: The endpoints that nodes have dialled. Their connections carry Sadik's frames.
+        servers: The ``asyncio.Server`` of each listening endpoint.
+    """
+
+    def __init__(self, loop: VirtualLoop, rng: random.Random, trace: EventLog, history: History) -> None:
+        super().__init__(loop, rng, trace)
+        self.history, self.recorder = history, NetworkRecorder(self, history, trace.names)
+        self.recorded = self._new_end
+        self.peer_endpoints: set[Endpoint] = set()
+        self.servers: dict[Endpoint, Any] = {}
+        self._targets: dict[Endpoint, Endpoint] = {}
+
+    def publish(self, address: Address, host: str, port: int) -> None:
+        """Lead the connections to an address to a port of a machine."""
+        self._targets[_key(address.host, address.port)] = host, port
+
+    def resolve(self, host: str, port: int) -> Endpoint:
+        """The endpoint that the running process reaches at an address."""
+        own = PROCESS.get(self.loop.harness).host, port
+        if host in _OWN_HOSTS and own in self._listeners:
+            return own
+        hosts = {name: machine_host for machine_host, name in self.names.items()}
+        return self._targets.get(_key(host, port), (hosts.get(host, host), port))
+
+    async def bind(self, factory: Factory, hosts: Sequence[str], port: int) -> SimulatedListener:
+        """Make a listener on the machine of the running process. It refuses connections until ``accept``."""
+        for host in hosts:
+            if self._targets.get(_key(host, port)) in self._listeners:
+                raise OSError(98, f"{host}:{port} is in use")
+        listener = await self.listen(factory, PROCESS.get(self.loop.harness).host, port)
+        self.unlisten(listener)
+        for host in hosts:
+            if host and not (address := Address(host, listener.address[1])).is_everywhere:
+                self.publish(address, *listener.address)
+        return listener
+
+    def accept(self, listener: SimulatedListener, server: asyncio.Server) -> None:
+        self._listeners[listener.address], self.servers[listener.address] = listener, server
+
+    async def connect(self, factory: Factory, host: str, port: int) -> tuple[SimulatedStream, Any]:
+        try:
+            return await super().connect(factory, *self.resolve(host, port))
+        except ConnectionRefusedError:
+            raise ConnectionRefusedError(111, f"nothing listens on {host}:{port} in the simulation") from None
+
+    def exited(self, process: Process) -> None:
+        """Close the connections of a process that has ended by itself, as its kernel would."""
+        kernel = Process(f"kernel of {process.name}", process.host)
+        for stream in list(self._streams):
+            if stream.process is process and isinstance(stream, ProgramStream):
+                stream.close_in(kernel)
+
+    def _new_end(self, network: Network, process: Process, number: int, *ends: Endpoint) -> SimulatedStream:
+        kind = ProgramStream if self.peer_endpoints.isdisjoint(ends) else RecordedStream
+        return kind(self.recorder, network, process, number, *ends)
+
+
+class SimulatedNames(HostNames):
+    """Connects a node to its peers without a DNS lookup, which would need a thread."""
+
+    def __init__(self, network: ProgramNetwork) -> None:
+        super().__init__()
+        self._network = network
+
+    async def connect(self, factory: Factory, address: Address) -> None:
+        self._network.peer_endpoints.add(self._network.resolve(address.host, address.port))
+        await self._network.connect(factory, address.host, address.port)
+
+
+class SimulatedSocket:
+    """The socket of a listener or a connection. It tells its addresses, and accepts any option."""
+
+    family, type, proto = socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP
+
+    def __init__(self, local: Endpoint, remote: Endpoint = ("", 0)) -> None:
+        self._local, self._remote = local, remote
+
+    def getsockname(self) -> Endpoint:
+        return self._local
+
+    def getpeername(self) -> Endpoint:
+        return self._remote
+
+    def fileno(self) -> int:
+        return -1
+
+    def setsockopt(self, *option: object) -> None:
+        """Do nothing: the simulated TCP neither delays small writes nor sends keepalives."""
+
+    def listen(self, backlog: int) -> None:
+        """Do nothing: a simulated listener accepts each connection at once."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(socket.socket, name):
+            raise AttributeError(name)
+        return lambda *_: refuse(f"socket.{name}", "use the methods of the stream or transport")
+
+
+class ProgramStream(RecordedStream, asyncio.Transport):
+    """One end of a connection between programs, with the whole interface of ``asyncio.Transport``."""
+
+    _network: ProgramNetwork
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        # A server counts its connections, because ``wait_closed`` waits for them from Python 3.12 on.
+        self._server: Any = self._network.servers.get(self.local)
+        self._server_arguments = (self,) if sys.version_info >= (3, 13) else ()
+        if self._server is not None:
+            self._server._attach(*self._server_arguments)
+
+    def __hash__(self) -> int:
+        """Unlike the address, the connection's number gives sets the same order in each run."""
+        return self._number
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "socket":
+            return SimulatedSocket(self.local, self.remote)
+        return super().get_extra_info(name, default)
+
+    def get_write_buffer_limits(self) -> tuple[int, int]:
+        return self._high_water_bytes // 4, self._high_water_bytes
+
+    def is_closing(self) -> bool:
+        # Otherwise the writers of a killed or abandoned program would warn that they were not closed.
+        return self._closing or not self.process.alive or self._loop.is_closed()
+
+    def write(self, data: Any) -> None:
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise TypeError(f"data argument must be a bytes-like object, not {type(data).__name__!r}")
+        if self._fin_sent and not self._closing:
+            raise RuntimeError("Cannot call write() after write_eof()")
+        super().write(data)
+
+    def close_in(self, kernel: Process) -> None:
+        """Hand this end to the kernel, which still sends what it has taken from the transport's buffer."""
+        self.process, self._protocol = kernel, asyncio.Protocol()
+        self._context = self._arrival.context = kernel.context
+        self._closing = self._loss_reported = self._reading = True
+        room, pieces = WINDOW_BYTES, [*self._in_flight]
+        self._in_flight.clear()
+        for arrival_s, data in pieces:
+            if data and room > 0:
+                self._in_flight.append((arrival_s, data[:room]))
+                room -= len(data)
+        self._undelivered_bytes, self._fin_sent = min(self._undelivered_bytes, WINDOW_BYTES), False
+        self.write_eof()
+        # The arrivals that were scheduled for the process end with it.
+        for arrival_s, _ in self.other._in_flight:
+            self._post(arrival_s, self.arrive)
+
+    def _report_lost(self, error: Exception | None) -> None:
+        super()._report_lost(error)
+        if self._loss_reported and self._server is not None:
+            server, self._server = self._server, None
+            self._loop.call_soon(server._detach, *self._server_arguments, context=self._context)
+
+    def _messages_of(self, data: bytes) -> list[Message]:
+        first_line = text(data.partition(b"\n")[0].rstrip(b"\r") or data)
+        message = Message(
+            self._sender, self._receiver, "program", self._recorder.now_ms(), len(data), (), first_line
+        )
+        self._network.history.add(message)
+        return [message]
+
+
+def _key(host: str, port: int) -> Endpoint:
+    return _LOOPBACK if host == "localhost" else host, port

@@ -1,0 +1,190 @@
+"""A run fails for every error of its program, and says where its tasks wait after a timeout."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import time
+from contextlib import suppress
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.node.embedded import open_node
+from sadik.sim.programs import SimulationError, simulate
+from tests.sim.programs.clusters import simulated
+
+
+async def watchdog():
+    await asyncio.sleep(1)
+    raise AssertionError("two leaders")
+
+
+def failing_future():
+    future = asyncio.Future()
+    asyncio.get_running_loop().call_later(1, future.set_exception, AssertionError("two leaders"))
+    return future
+
+
+STARTS = {
+    "task": lambda: asyncio.create_task(watchdog()),
+    "task made without the loop": lambda: asyncio.Task(watchdog()),
+    "gather": lambda: asyncio.gather(watchdog(), asyncio.sleep(100)),
+    "shield": lambda: asyncio.shield(watchdog()),
+    "future": failing_future,
+}
+
+
+@pytest.mark.parametrize("start", STARTS)
+@pytest.mark.parametrize("end", ["runs on", "crashes", "collects garbage", "times out"])
+def test_an_error_that_is_referenced_and_never_retrieved_fails_the_run(start, end):
+    kept = []
+
+    async def service():
+        kept.append(STARTS[start]())
+        await asyncio.Event().wait()
+
+    async def story(world):
+        world.start("shop", service)
+        await asyncio.sleep(1000 if end == "times out" else 5)
+        if end == "crashes":
+            await world.restart("shop")
+        elif end == "collects garbage":
+            gc.collect(0)
+
+    with pytest.raises(AssertionError, match="two leaders"):
+        simulate(story)
+
+
+def test_cancelling_a_failed_task_does_not_hide_its_error_or_its_time():
+    async def story(world):
+        task = asyncio.create_task(watchdog())
+        await asyncio.sleep(5)
+        task.cancel()
+        kept.append(task)
+
+    kept = []
+    with pytest.raises(AssertionError, match="two leaders") as failure:
+        simulate(story)
+    assert "after 1.000 s" in failure.value.__notes__[-1]
+
+
+def test_the_error_of_a_story_names_an_earlier_one_of_a_task():
+    async def story(world):
+        task = asyncio.create_task(watchdog())
+        await asyncio.sleep(5)
+        assert not task.done(), "the watchdog has ended"
+
+    with pytest.raises(AssertionError, match="the watchdog has ended") as failure:
+        simulate(story)
+    assert "after 1.000 s, and nobody awaited it: AssertionError('two leaders')" in failure.value.__notes__[0]
+
+
+def test_an_error_that_is_retrieved_late_passes():
+    async def story(world):
+        task = asyncio.create_task(watchdog())
+        await asyncio.sleep(5)
+        return task.exception()
+
+    assert isinstance(simulate(story), AssertionError)
+
+
+@simulated
+async def test_a_failed_request_of_a_paused_caller_is_not_lost(world, nodes):
+    a, b, c = await nodes.form("abc")
+
+    async def caller():
+        with suppress(Unavailable):
+            await a.get(b"key", timeout_ms=100)
+
+    world.pause([b, c])
+    world.start("caller", caller)
+    await asyncio.sleep(0.01)
+    world.pause("caller")
+    await asyncio.sleep(5)
+
+
+async def with_own_handler():
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
+    await asyncio.wait([asyncio.create_task(watchdog())])
+
+
+async def logging_it():
+    try:
+        await watchdog()
+    except Exception:
+        logging.getLogger("a framework").exception("a handler has failed")
+
+
+@pytest.mark.parametrize("program", [with_own_handler, logging_it])
+def test_an_assertion_that_is_only_logged_fails_the_run(program):
+    with pytest.raises(AssertionError, match="two leaders"):
+        simulate(lambda world: program())
+
+
+def test_a_refusal_that_gather_returns_fails_the_run():
+    async def blocking():
+        time.sleep(0)  # noqa: ASYNC251
+
+    with pytest.raises(SimulationError, match=r"time\.sleep is not possible in a simulation: use `await"):
+        simulate(lambda world: asyncio.gather(blocking(), return_exceptions=True))
+
+
+def test_a_timeout_says_where_the_tasks_wait():
+    async def take(lock):
+        await lock.acquire()
+
+    async def service():
+        async with open_node("shop", partitions=16):
+            await take(lock := asyncio.Lock())
+            await asyncio.gather(take(lock), take(lock))
+
+    async def story(world):
+        world.start("shop", service)
+        await asyncio.Event().wait()
+
+    with pytest.raises(SimulationError) as failure:
+        simulate(story, timeout_s=10)
+    line = take.__code__.co_firstlineno
+    assert str(failure.value).splitlines()[1:] == [
+        f"  shop: service ({__file__}:{line + 6})",
+        f"  shop: take ({__file__}:{line + 1}), 2 tasks",
+        f"  the story: story ({__file__}:{line + 10})",
+    ]
+
+
+async def with_node(world, **options):
+    async with open_node("a", partitions=16, **options):
+        pass
+
+
+async def in_another_zone(world):
+    world.start("a", lambda: with_node(world, zone="nyc"), site="ams")
+    await asyncio.sleep(1)
+
+
+async def calling(world, call):
+    world.start("a", asyncio.Event().wait, site="ams")
+    call(world)
+
+
+@pytest.mark.parametrize(
+    ("story", "options", "text"),
+    [
+        (lambda world: with_node(world, memory_max="1GiB"), {}, "memory_max has no effect"),
+        (with_node, {"rtt_ms": 200}, "rtt_ms has no effect"),
+        (with_node, {"only_faults": ["pause1"]}, "only_faults='pause1' has no effect"),
+        (in_another_zone, {}, "zone='nyc' has no effect"),
+        (lambda world: calling(world, lambda world: world.set_rtt("ams", "nyk", 5)), {}, "link of 'nyk'"),
+        (lambda world: calling(world, lambda world: world.set_link("b", "a", loss=0.1)), {}, "link of 'b'"),
+        (lambda world: calling(world, lambda world: world.random_faults()), {}, "use it in `async with`"),
+        (lambda world: calling(world, lambda world: world.split("a", "ams")), {}, "two different sides"),
+        (lambda world: calling(world, lambda world: world.heal(other="a")), {}, "without a first side"),
+        (lambda world: asyncio.start_server(print, port=80, reuse_port=True), {}, "reuse_port has no effect"),
+        (lambda world: asyncio.start_server(print, port=80, ssl=True), {}, "ssl has no effect"),
+    ],
+)
+def test_an_argument_without_effect_gives_a_warning(story, options, text):
+    with pytest.warns(UserWarning, match=text):
+        simulate(story, **options)
