@@ -127,7 +127,7 @@ class ProgramLoop(VirtualLoop):
 
     # Signals.
 
-    def add_signal_handler(self, *handler: Any, **named: Any) -> None:
+    def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]
         """Accept the handler of a service. No fault sends a signal that a process could handle."""
 
     def remove_signal_handler(self, sig: int) -> bool:
