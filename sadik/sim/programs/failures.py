@@ -23,12 +23,24 @@ _LIBRARIES: Final = (
 _TASKS_SHOWN: Final = 20
 
 
-@contextmanager
-def without_collector() -> Iterator[Callable[[], list[Any]]]:
-    """Stop the garbage collector, whose finalizers would run at other moments in each run.
+def leaves(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error itself, or all errors in its nested groups."""
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from leaves(member)
+    elif error is not None:
+        yield error
 
-    Yields:
-        A function that lists the objects created since, and possibly older ones.
+
+def assertion_in(error: BaseException | None) -> AssertionError | None:
+    return next((leaf for leaf in leaves(error) if isinstance(leaf, AssertionError)), None)
+
+
+@contextmanager
+def tracking_objects() -> Iterator[Callable[[], list[Any]]]:
+    """Yield a function that lists the objects created within the block, and possibly older ones.
+
+    This stops the garbage collector, whose finalizers would also run at other moments in each run.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -46,29 +58,31 @@ def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, Base
 
     asyncio reports such an error only when its future is destroyed, which a reference prevents.
     """
-    found = [
-        thing for thing in objects if issubclass(type(thing), asyncio.Future | asyncio.StreamReaderProtocol)
-    ]
-    # A stream keeps the error of its connection for ``wait_closed``, which is optional.
+    kinds = asyncio.Future, asyncio.StreamReaderProtocol, asyncio.TaskGroup
+    found = [thing for thing in objects if issubclass(type(thing), kinds)]
+    found = [thing for thing in found if getattr(thing, "_loop", None) is loop]
+    # A stream keeps the error of its connection in a future for ``wait_closed``, which is optional.
     optional = {id(getattr(thing, "_closed", None)) for thing in found}
-    failed = [
-        (min(getattr(future, "ended_s", loop.now_s), loop.now_s), future.exception())
-        for future in found
-        if getattr(future, "_log_traceback", False)
-        and future.get_loop() is loop
-        and id(future) not in optional
-    ]
+    failed: list[tuple[float, BaseException]] = []
+    for thing in found:
+        if isinstance(thing, asyncio.TaskGroup):
+            # A group holds its errors until all its tasks have ended, which a crash prevents.
+            held = map(assertion_in, vars(thing).get("_errors") or ())
+            failed += [(loop.now_s, assertion) for assertion in held if assertion]
+        # asyncio clears this flag when the error is retrieved.
+        elif getattr(thing, "_log_traceback", False) and id(thing) not in optional:
+            failed.append((min(getattr(thing, "ended_s", loop.now_s), loop.now_s), thing.exception()))
     return sorted(failed, key=lambda failure: failure[0])
 
 
 @contextmanager
 def reporting_logged_assertions(fail: Callable[[BaseException], None]) -> Iterator[None]:
-    """Report each ``AssertionError`` that is logged. Servers such as aiohttp's only log a handler's error."""
+    """Report each ``AssertionError`` that is logged. Most servers only log the error of a handler."""
     make_record = logging.getLogRecordFactory()
 
     def make_and_check(*arguments: Any, **named: Any) -> logging.LogRecord:
         record = make_record(*arguments, **named)
-        if isinstance(record.exc_info, tuple) and isinstance(error := record.exc_info[1], AssertionError):
+        if isinstance(record.exc_info, tuple) and (error := assertion_in(record.exc_info[1])):
             fail(error)
         return record
 
@@ -82,7 +96,7 @@ def reporting_logged_assertions(fail: Callable[[BaseException], None]) -> Iterat
 def waiting_tasks(loop: VirtualLoop) -> list[str]:
     """One line for each place in the program's own code at which tasks wait."""
     places: Counter[str] = Counter()
-    for task in asyncio.all_tasks(loop):
+    for task in asyncio.tasks.all_tasks(loop):
         frames = [frame for frame in _frames(task) if not frame.f_code.co_filename.startswith(_LIBRARIES)]
         if frames:
             process = process_of(task) or loop.harness

@@ -18,7 +18,6 @@ from sadik.env.awaiting import settle
 from sadik.errors import Unavailable
 from sadik.node.embedded_node import EmbeddedNode
 from sadik.sim.programs.journal import Journal
-from sadik.sim.programs.network import ProgramNetwork
 from sadik.sim.runtime.loop import PROCESS, Abandoned
 from sadik.sim.runtime.machine import Machine
 
@@ -39,7 +38,6 @@ class ProgramMachine(Machine):
         ended: Done when the run has ended, for whatever reason.
     """
 
-    _network: ProgramNetwork
     site = ""
     has_node = False
     program: Program | None = None
@@ -74,7 +72,6 @@ class ProgramMachine(Machine):
         except BaseException as error:  # noqa: BLE001  The story gets it.
             error.add_note(f"on the simulated machine {self.name}")
             self._loop.call_exception_handler({"message": "a program has failed", "exception": error})
-        self._network.exited(self.process)
         self._end_run(silent=False)
 
     def _end_run(self, *, silent: bool, whole: bool = False) -> None:

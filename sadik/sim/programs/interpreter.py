@@ -1,16 +1,20 @@
 """Gives a simulated program virtual clocks and seeded randomness, however it has imported them.
 
-Other threads, such as those of a Jupyter kernel, keep the real clocks and ``os.urandom``.
+``time.sleep`` and subprocesses are refused. Other threads, such as those of a Jupyter kernel, keep the real
+functions.
 """
 
 from __future__ import annotations
 
 import os
 import random
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
+from types import BuiltinFunctionType
 from typing import Any, Final
 
 import time_machine
@@ -18,8 +22,9 @@ import time_machine
 from sadik.sim.programs.redirection import redirected
 from sadik.sim.runtime.loop import refuse
 
-_BUILT_INS: Final[dict[str, Any]] = vars(time) | {"urandom": vars(os)["urandom"]}
+_BUILT_INS: Final[dict[str, Any]] = vars(os) | vars(time) | {"fork_exec": vars(subprocess).get("_fork_exec")}
 """Taken at import, because a test may have replaced the modules' attributes with mocks."""
+_STARTING_PROCESSES: Final = ("fork", "fork_exec", "posix_spawn", "posix_spawnp", "system")
 
 
 @contextmanager
@@ -31,10 +36,12 @@ def simulated_interpreter(
     Args:
         wall_ns: Returns the Unix time of the machine whose code is running.
     """
-    simulating, entropy = threading.get_ident(), random.Random(f"{seed}/entropy")
+    thread_id, entropy = threading.get_ident(), random.Random(f"{seed}/entropy")
 
-    def in_this_thread(replacement: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda real, *given: (replacement if threading.get_ident() == simulating else real)(*given)
+    def dispatch(
+        replacement: Callable[..., Any], real: Callable[..., Any], /, *given: Any, **named: Any
+    ) -> Any:
+        return (replacement if threading.get_ident() == thread_id else real)(*given, **named)
 
     def monotonic_ns() -> int:
         return int(monotonic_s() * 1e9)
@@ -52,14 +59,15 @@ def simulated_interpreter(
         "sleep": lambda seconds: refuse("time.sleep", "use `await asyncio.sleep(...)`"),
         # ``uuid4``, ``secrets`` and ``SystemRandom`` read from it.
         "urandom": entropy.randbytes,
+        **dict.fromkeys(_STARTING_PROCESSES, lambda *_, **__: refuse("a subprocess")),
     }
     with ExitStack() as stack:
         # time-machine covers ``time.time``, ``datetime.now`` and the other functions of the wall clock.
         traveller: Any = stack.enter_context(time_machine.travel(0, tick=False))
-        traveller.time_ns = lambda: in_this_thread(wall_ns)(time_machine.escape_hatch.time.time_ns)
+        traveller.time_ns = partial(dispatch, wall_ns, time_machine.escape_hatch.time.time_ns)
         for name, replacement in replacements.items():
-            if name in _BUILT_INS:
-                stack.enter_context(redirected(_BUILT_INS[name], in_this_thread(replacement)))
+            if isinstance(_BUILT_INS.get(name), BuiltinFunctionType):
+                stack.enter_context(redirected(_BUILT_INS[name], partial(dispatch, replacement)))
         stack.callback(random.setstate, random.getstate())
         random.seed(f"{seed}/program")
         yield

@@ -73,8 +73,18 @@ class Journal:
         client, kind, operations = self._client(), _KINDS[method], self._history.operations
         self._writes[client] += kind != "read"
         self._names.learn(key)
-        fields = len(operations), client, client, self._writes[client], key_in(bucket, key)
-        operations.append(operation := Operation(*fields, kind, machine, self._now_ms(), value=value))
+        operation = Operation(
+            number=len(operations),
+            client=client,
+            session=client,
+            seq=self._writes[client],
+            key=key_in(bucket, key),
+            kind=kind,
+            node=machine,
+            start_ms=self._now_ms(),
+            value=value,
+        )
+        operations.append(operation)
         self._add_settings(operation, node, bucket, given)
         try:
             result = await call(*arguments, **options)
@@ -93,7 +103,7 @@ class Journal:
         """Complete the history's ``Setup``."""
         setup = self._history.setup
         setup.clients = tuple(self._client_names)
-        setup.n, setup.r, setup.w = (min(sizes) if len(sizes) == 1 else 0 for sizes in self._sizes.values())
+        setup.n, setup.r, setup.w = (sizes.pop() if len(sizes) == 1 else 0 for sizes in self._sizes.values())
 
     def _client(self) -> int:
         name = _CLIENT.get()
@@ -110,13 +120,13 @@ class Journal:
         properties, n = node.buckets.properties(bucket), node.routing.effective_n(bucket)
         sizes = quorum_sizes_of(properties, None, n)
         defaults = {"n": n, "r": max(sizes.r, 0), "w": max(sizes.w, 0)}
-        name = "w" if operation.writes else "r"
-        quorum = str(given.get(name) or defaults[name])
+        r_or_w = "w" if operation.writes else "r"
+        quorum = str(given.get(r_or_w) or defaults[r_or_w])
         if quorum.isdecimal():
-            setattr(operation, name, int(quorum))
+            setattr(operation, r_or_w, int(quorum))
         else:
             # An operation's 0 means the bucket's quorum, so that must not be a number either.
-            defaults[name] = 0
+            defaults[r_or_w] = 0
         operation.pr, operation.pw = sizes.pr, sizes.pw
         for name, size in defaults.items():
             self._sizes[name].add(size)

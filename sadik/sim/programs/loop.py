@@ -3,23 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import random
 import socket
+import sys
 import warnings
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from asyncio import all_tasks
+from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
-from unittest.mock import patch
 
-from aiohttp import ThreadedResolver
-
+from sadik.sim.programs.failures import assertion_in
 from sadik.sim.programs.network import ProgramNetwork, SimulatedSocket
-from sadik.sim.runtime.loop import PROCESS, SimTask, SimulationError, VirtualLoop, refuse
+from sadik.sim.runtime.loop import (
+    PROCESS,
+    Abandoned,
+    SimTask,
+    SimulationError,
+    VirtualLoop,
+    process_of,
+    refuse,
+)
 from sadik.sim.runtime.network import Factory, SimulatedListener
 
 T = TypeVar("T")
 
 _BACKLOG: Final = 100
+_OPTIONS: Final = {
+    *inspect.signature(asyncio.BaseEventLoop.create_server).parameters,
+    *inspect.signature(asyncio.BaseEventLoop.create_connection).parameters,
+}
 _USE_TCP: Final = "use asyncio's TCP streams or transports"
 
 
@@ -28,12 +40,21 @@ def warn_of_no_effect(what: str, reason: str) -> None:
 
 
 class ProgramTask(SimTask[T]):
-    """A task that remembers when it ended, and whose error ``cancel`` does not hide."""
+    """A task that remembers when it ended, and whose error asyncio cannot hide."""
 
     ended_s = float("inf")
 
     def cancel(self, msg: Any = None) -> bool:
         return not self.done() and super().cancel(msg)
+
+    def exception(self) -> BaseException | None:
+        error, caller = super().exception(), sys._getframe(1)
+        # ``gather`` and ``shield`` retrieve and drop the errors that come after their own future is done.
+        if (assertion := assertion_in(error)) and caller.f_globals is vars(asyncio.tasks):
+            outer = caller.f_locals.get("outer")
+            if outer is not None and outer.done():
+                self.get_loop().call_exception_handler({"exception": assertion})
+        return error
 
 
 class _ListeningSocket(SimulatedSocket):
@@ -52,11 +73,14 @@ class ProgramLoop(VirtualLoop):
     Attributes:
         failed: Gets the first such error as its result.
         run_node: The hook through which ``open_node`` runs a node on a simulated machine.
+        streams: The network.
+        supervisor: The task that waits for the story's end.
     """
 
     task_class = ProgramTask
     streams: ProgramNetwork
     run_node: Callable[..., Any]
+    supervisor: asyncio.Task[Any] | None = None
 
     def __init__(self, rng: random.Random) -> None:
         super().__init__(rng)
@@ -70,12 +94,32 @@ class ProgramLoop(VirtualLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Fail the run, even if the program has set a handler that would only log the error."""
-        self.fail(context.get("exception") or SimulationError(context["message"]))
+        error = context.get("exception") or SimulationError(context["message"])
+        # Some versions of ``start_server`` report each cancelled handler. Cleanups fail after the run's end.
+        if not (isinstance(error, asyncio.CancelledError) or self._ended):
+            self.fail(error)
+
+    def abandon(self) -> None:
+        # Interrupted cleanups leave open connections, and coroutines that are never awaited.
+        with warnings.catch_warnings(action="ignore"):
+            super().abandon()
+
+    def _on_abandoned(self, thrown: Abandoned) -> None:
+        if assertion := assertion_in(thrown.__context__):
+            assertion.add_note("its task was still cleaning up when its process or the story ended")
+            self.fail(assertion)
 
     def create_task(self, coro: Any, **options: Any) -> SimTask[Any]:
         task = super().create_task(coro, **options)
         task.add_done_callback(self._on_task_end, context=task.process.context)
         return task
+
+    def own_tasks(self) -> set[asyncio.Task[Any]]:
+        """The unfinished tasks of the running process, without the one that supervises the story."""
+        process = PROCESS.get(None)
+        return {
+            task for task in all_tasks(self) if process_of(task) is process and task is not self.supervisor
+        }
 
     def _on_task_end(self, task: Any) -> None:
         task.ended_s = self.now_s
@@ -122,7 +166,7 @@ class ProgramLoop(VirtualLoop):
 
     async def getaddrinfo(self, host: str | bytes | None, port: Any, **hints: Any) -> Any:
         name = host.decode() if isinstance(host, bytes) else host or ""
-        endpoint = self.streams.resolve(name, int(port or 0))
+        endpoint = self.streams.host_named(name), int(port or 0)
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", endpoint)]
 
     # Signals.
@@ -154,6 +198,8 @@ class ProgramLoop(VirtualLoop):
 
 def _check_options(options: dict[str, Any]) -> None:
     """Refuse or warn of the options that would make a real connection behave differently."""
+    if unknown := options.keys() - _OPTIONS:
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     if options.get("sock") is not None:
         refuse("a real socket", "pass a host and a port")
     for name, reason in (
@@ -163,17 +209,3 @@ def _check_options(options: dict[str, Any]) -> None:
     ):
         if options.get(name):
             warn_of_no_effect(name, reason)
-
-
-@contextmanager
-def aiohttp_without_sockets() -> Iterator[None]:
-    """Make aiohttp's client resolve and connect through the loop. By itself it opens real sockets."""
-
-    async def start_connection(addr_infos: Sequence[Any], **options: Any) -> SimulatedSocket:
-        return SimulatedSocket(("", 0), addr_infos[0][-1][:2])
-
-    with (
-        patch("aiohappyeyeballs.start_connection", start_connection),
-        patch("aiohttp.connector.DefaultResolver", ThreadedResolver),
-    ):
-        yield

@@ -1,15 +1,18 @@
 """The network of simulated programs: their addresses, sockets and connections.
 
 A program keeps its real addresses, although each of its nodes runs on another simulated machine. An address
-leads to the machine that last listened on it, and a machine's name is a host name, too.
+leads to the caller's own listener, or else to the machine that last listened on it. A machine's name is a
+host name, too.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 import socket
 import sys
+import warnings
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -22,12 +25,13 @@ from sadik.sim.records.trace import EventLog
 from sadik.sim.records.words import text
 from sadik.sim.runtime.loop import PROCESS, Process, VirtualLoop, refuse
 from sadik.sim.runtime.network import Factory, Network, SimulatedListener
-from sadik.sim.runtime.stream import WINDOW_BYTES, SimulatedStream
+from sadik.sim.runtime.stream import SimulatedStream
 
 Endpoint = tuple[str, int]
 
 _LOOPBACK: Final = "127.0.0.1"
-_OWN_HOSTS: Final = ("localhost", _LOOPBACK, "::1", "0.0.0.0", "::", "")
+_LOOPBACK_HOSTS: Final = ("localhost", _LOOPBACK, "::1")
+_OWN_HOSTS: Final = (*_LOOPBACK_HOSTS, "0.0.0.0", "::", "")
 """The hosts by which a machine connects to itself."""
 
 
@@ -42,30 +46,50 @@ class ProgramNetwork(Network):
     def __init__(self, loop: VirtualLoop, rng: random.Random, trace: EventLog, history: History) -> None:
         super().__init__(loop, rng, trace)
         self.history, self.recorder = history, NetworkRecorder(self, history, trace.names)
+        # Unlike the recorder, this network tells the connections of programs from those of nodes.
         self.recorded = self._new_end
         self.peer_endpoints: set[Endpoint] = set()
         self.servers: dict[Endpoint, Any] = {}
         self._targets: dict[Endpoint, Endpoint] = {}
+        self._loopback_only: set[Endpoint] = set()
 
     def publish(self, address: Address, host: str, port: int) -> None:
         """Lead the connections to an address to a port of a machine."""
         self._targets[_key(address.host, address.port)] = host, port
+
+    def host_named(self, name: str) -> str:
+        """The IP address of a machine's name or of ``localhost``. Other names stay as they are."""
+        hosts = {machine: host for host, machine in self.names.items()} | {"localhost": _LOOPBACK}
+        return hosts.get(name, name)
 
     def resolve(self, host: str, port: int) -> Endpoint:
         """The endpoint that the running process reaches at an address."""
         own = PROCESS.get(self.loop.harness).host, port
         if host in _OWN_HOSTS and own in self._listeners:
             return own
-        hosts = {name: machine_host for machine_host, name in self.names.items()}
-        return self._targets.get(_key(host, port), (hosts.get(host, host), port))
+        if (target := self._targets.get(_key(host, port))) is not None:
+            return target
+        if (target := (self.host_named(host), port)) != own and target in self._loopback_only:
+            warnings.warn(
+                f"{host}:{port} listens only on loopback, so a real connection would fail", stacklevel=1
+            )
+        return target
+
+    def check_free(self, host: str, port: int) -> None:
+        """Raise ``OSError`` if a machine listens on an address."""
+        if self._targets.get(_key(host, port)) in self._listeners:
+            raise OSError(errno.EADDRINUSE, f"{host}:{port} is in use")
 
     async def bind(self, factory: Factory, hosts: Sequence[str], port: int) -> SimulatedListener:
         """Make a listener on the machine of the running process. It refuses connections until ``accept``."""
         for host in hosts:
-            if self._targets.get(_key(host, port)) in self._listeners:
-                raise OSError(98, f"{host}:{port} is in use")
+            if host not in _OWN_HOSTS:
+                self.check_free(host, port)
         listener = await self.listen(factory, PROCESS.get(self.loop.harness).host, port)
         self.unlisten(listener)
+        self._loopback_only.discard(listener.address)
+        if {*hosts} <= {*_LOOPBACK_HOSTS}:
+            self._loopback_only.add(listener.address)
         for host in hosts:
             if host and not (address := Address(host, listener.address[1])).is_everywhere:
                 self.publish(address, *listener.address)
@@ -78,14 +102,17 @@ class ProgramNetwork(Network):
         try:
             return await super().connect(factory, *self.resolve(host, port))
         except ConnectionRefusedError:
-            raise ConnectionRefusedError(111, f"nothing listens on {host}:{port} in the simulation") from None
+            raise ConnectionRefusedError(
+                errno.ECONNREFUSED, f"nothing listens on {host}:{port} in the simulation"
+            ) from None
 
-    def exited(self, process: Process) -> None:
-        """Close the connections of a process that has ended by itself, as its kernel would."""
+    def died(self, process: Process) -> None:
+        """Close the sockets of a process that has ended or was killed, as its kernel would."""
         kernel = Process(f"kernel of {process.name}", process.host)
         for stream in list(self._streams):
             if stream.process is process and isinstance(stream, ProgramStream):
-                stream.close_in(kernel)
+                stream.hand_to_kernel(kernel)
+        super().died(process)
 
     def _new_end(self, network: Network, process: Process, number: int, *ends: Endpoint) -> SimulatedStream:
         kind = ProgramStream if self.peer_endpoints.isdisjoint(ends) else RecordedStream
@@ -160,7 +187,7 @@ class ProgramStream(RecordedStream, asyncio.Transport):
 
     def is_closing(self) -> bool:
         # Otherwise the writers of a killed or abandoned program would warn that they were not closed.
-        return self._closing or not self.process.alive or self._loop.is_closed()
+        return self._closing or not self.process.alive or self._loop._ended
 
     def write(self, data: Any) -> None:
         if not isinstance(data, bytes | bytearray | memoryview):
@@ -169,22 +196,17 @@ class ProgramStream(RecordedStream, asyncio.Transport):
             raise RuntimeError("Cannot call write() after write_eof()")
         super().write(data)
 
-    def close_in(self, kernel: Process) -> None:
-        """Hand this end to the kernel, which still sends what it has taken from the transport's buffer."""
-        self.process, self._protocol = kernel, asyncio.Protocol()
-        self._context = self._arrival.context = kernel.context
-        self._closing = self._loss_reported = self._reading = True
-        room, pieces = WINDOW_BYTES, [*self._in_flight]
-        self._in_flight.clear()
-        for arrival_s, data in pieces:
-            if data and room > 0:
-                self._in_flight.append((arrival_s, data[:room]))
-                room -= len(data)
-        self._undelivered_bytes, self._fin_sent = min(self._undelivered_bytes, WINDOW_BYTES), False
-        self.write_eof()
-        # The arrivals that were scheduled for the process end with it.
-        for arrival_s, _ in self.other._in_flight:
-            self._post(arrival_s, self.arrive)
+    def abort(self) -> None:
+        if not self._loss_reported:
+            self._closing = True
+            self.discard_write_buffer()
+            self._report_lost(None)
+
+    def _receive(self, data: bytes) -> None:
+        if isinstance(self._protocol, asyncio.BufferedProtocol):
+            asyncio.protocols._feed_data_to_buffered_proto(self._protocol, data)  # type: ignore[attr-defined]
+        else:
+            self._protocol.data_received(data)
 
     def _report_lost(self, error: Exception | None) -> None:
         super()._report_lost(error)

@@ -65,7 +65,7 @@ class Selection:
 
 
 class RandomFaults:
-    """Draws the faults of one block. Pauses, lengths and clock offsets are distributed exponentially."""
+    """Draws the faults of one block. Intervals, lengths and clock offsets are distributed exponentially."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class RandomFaults:
             rng = random.Random(f"{self._world.seed}/faults/{self._block}/{kinds[0]}/{number}")
             kind, begin_s = rng.choice(kinds), end_s + self._every_s * rng.expovariate(1)
             end_s = begin_s + self._lasting_s * rng.expovariate(1)
-            # A slow restart may have outlasted the whole pause.
+            # A slow restart may have outlasted the whole fault.
             is_missed = end_s < self._world.now_s
             if not await self._wait_until(begin_s):
                 return
@@ -123,11 +123,11 @@ class RandomFaults:
         self, label: str, kind: str, machines: list[ProgramMachine], rng: random.Random, end_s: float
     ) -> None:
         """Cut off a site or some machines, or break a single link."""
-        if len(names := [machine.name for machine in machines]) < 2:
+        if not (names := [machine.name for machine in machines]):
             return
         sites = sorted({machine.site for machine in machines} - {""})
         rng.shuffle(names)
-        shapes = [(names[: rng.randint(1, len(names) // 2)], []), (names[:1], names[1:2])]
+        shapes = [(names[: rng.randint(1, len(names) // 2 or 1)], []), (names[:1], names[1:2])]
         if len(sites) > 1:
             shapes.append(([rng.choice(sites)], []))
         side, other = rng.choice(shapes)

@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from math import ulp
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
@@ -24,8 +25,9 @@ from sadik.sim.nodes.cluster import without_logs
 from sadik.sim.profiles.shrink import Shrinker
 from sadik.sim.programs import failures
 from sadik.sim.programs.interpreter import simulated_interpreter
-from sadik.sim.programs.loop import ProgramLoop, aiohttp_without_sockets, warn_of_no_effect
-from sadik.sim.programs.world import RTT_MS, World, checked
+from sadik.sim.programs.loop import ProgramLoop, warn_of_no_effect
+from sadik.sim.programs.patches import patched_libraries
+from sadik.sim.programs.world import RTT_MS, World, non_negative
 from sadik.sim.records.recording import encode_run
 from sadik.sim.runtime.loop import START_S, SimulationError, run
 from sadik.sim.runtime.outside import true_ms
@@ -79,7 +81,12 @@ def simulate(
         )
     if type(seed) is not int:
         raise InvalidRequest(f"seed must be an integer, not {seed!r}")
-    run_with = partial(_run_once, story, seed, checked("rtt_ms", rtt_ms), checked("timeout_s", timeout_s))
+    run_with = partial(
+        _run_once, story, seed, non_negative("rtt_ms", rtt_ms), non_negative("timeout_s", timeout_s)
+    )
+    if record is not None:
+        # A path that cannot be written must not hide the error of the run.
+        Path(record).touch()
     outcome = run_with(None if only_faults is None else tuple(several(only_faults, "only_faults")))
     if shrink and isinstance(outcome.error, Exception | SimulationError) and outcome.world._selection.struck:
         outcome = _shrunk(outcome, run_with)
@@ -101,20 +108,24 @@ def simulate(
 def _run_once(story: _Story, seed: int, rtt_ms: float, timeout_s: float, only: _Labels | None) -> _Outcome:
     outcome = _Outcome(world := World(seed, rtt_ms))
     loop, setup = world._loop, world.history.setup
-    setup.title, world._selection.only = getattr(getattr(story, "func", story), "__name__", "story"), only
+    setup.title = getattr(story.func if isinstance(story, partial) else story, "__name__", "story")
+    world._selection.only = only
     try:
         with (
-            world._leftovers,
+            world._nodes.leftovers,
             without_logs(),
-            aiohttp_without_sockets(),
+            patched_libraries(loop),
             failures.reporting_logged_assertions(loop.fail),
-            failures.without_collector() as new_objects,
+            failures.tracking_objects() as new_objects,
             simulated_interpreter(seed, loop.time, world._wall_ns),
         ):
             run(_supervise(story, outcome, timeout_s, new_objects), lambda: loop)
     except BaseException as error:  # noqa: BLE001  ``simulate`` raises it.
         outcome.error, outcome.failed_s = error, loop.now_s
-    world._journal.finish()
+    if outcome.error is None and loop.failed.done():
+        # The end of the run has found an assertion in an abandoned task.
+        outcome.error, outcome.failed_s = loop.failed.result(), loop.now_s
+    world._nodes.journal.finish()
     if outcome.error is not None:
         setup.failure = f"{type(outcome.error).__name__}: {outcome.error}"[:_FAILURE_CHARACTERS_MAX]
         setup.failed_ms = true_ms(loop, outcome.failed_s)
@@ -130,10 +141,13 @@ async def _supervise(
     async def tell() -> Any:
         return await story(outcome.world)
 
-    task = loop.spawn(loop.harness, tell())
+    loop.supervisor, task = asyncio.current_task(), loop.spawn(loop.harness, tell())
     ends: list[asyncio.Future[Any]] = [task, loop.failed]
     await asyncio.wait(ends, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     raised = task.exception() if task.done() else None
+    if task.done() and raised is None and not loop.failed.done():
+        # Finish this instant, so that a program which the story has just started runs at all.
+        await asyncio.sleep(ulp(loop.now_s))
     unretrieved = failures.unretrieved(loop, new_objects())
     if error := (loop.failed.result() if loop.failed.done() else raised):
         outcome.error, outcome.failed_s = error, loop.now_s
@@ -157,12 +171,9 @@ class _FaultShrinker(Shrinker[_Labels, _Outcome]):
     """Leaves out random faults, while the same kind of error is raised at the same line."""
 
     def _broken(self, result: _Outcome) -> list[str]:
-        if isinstance(error := result.error, KeyboardInterrupt):
-            raise error
-        if error is None:
-            return []
-        places = [(frame.f_code, line) for frame, line in traceback.walk_tb(error.__traceback__)]
-        return [f"{type(error)} {places[-1:]}"]
+        if isinstance(result.error, KeyboardInterrupt):
+            raise result.error
+        return sorted(map(_signature, failures.leaves(result.error)))
 
     def _reduce(self) -> None:
         # The faults after the failure have not struck, and need no run of their own.
@@ -170,6 +181,12 @@ class _FaultShrinker(Shrinker[_Labels, _Outcome]):
         # A fault also shifts the timing of later events, so one alone may fail where no larger subset does.
         if len(self.plan) == 1 or not any(self._fails((label,)) for label in reversed(self.plan)):
             self._leave_out(self.plan, lambda left: left)
+
+
+def _signature(error: BaseException) -> str:
+    """The class of an error, and the line that has raised it."""
+    places = [f"{frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)]
+    return f"{type(error)} {places[-1:]}"
 
 
 def _shrunk(outcome: _Outcome, run_with: Callable[[_Labels], _Outcome]) -> _Outcome:

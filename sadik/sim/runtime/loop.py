@@ -16,8 +16,9 @@ import random
 import socket
 import sys
 import threading
+from asyncio import all_tasks
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from sadik.sim.runtime.scheduler import PROCESS, START_S, Process, Scheduler, SimulationError, TimerHandle
@@ -122,16 +123,19 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
             return
         process.alive = False
         # Keep the tasks referenced. Otherwise Python would close their coroutines, and run their cleanup.
-        self._retain_dead_tasks(task for task in asyncio.all_tasks(self) if process_of(task) is process)
+        self._retain_dead_tasks(task for task in all_tasks(self) if process_of(task) is process)
         process.ready.clear()
 
     def abandon(self) -> None:
         """End all remaining tasks and timers, so that the loop can be closed."""
-        self._retain_dead_tasks(asyncio.all_tasks(self))
+        self._retain_dead_tasks(all_tasks(self))
         self._drop_callbacks()
         for task in self._dead_tasks:
-            _unwind(task.get_coro())
+            self._on_abandoned(_unwind(task.get_coro()))
         self._dead_tasks.clear()
+
+    def _on_abandoned(self, thrown: Abandoned) -> None:
+        """Called for each abandoned task. ``thrown.__context__`` is any error that it was handling."""
 
     def _retain_dead_tasks(self, tasks: Any) -> None:
         for task in sorted(tasks, key=hash):
@@ -215,18 +219,20 @@ def process_of(task: asyncio.Task[Any]) -> Process | None:
     return None
 
 
-def _unwind(work: Any) -> None:
-    """End the coroutine of a dead task, by raising ``Abandoned`` at each of its awaits."""
+def _unwind(work: Any) -> Abandoned:
+    """End the coroutine of a dead task, by raising ``Abandoned`` at each of its awaits. Returns the first."""
     if inspect.iscoroutine(work) and inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
         # Python would warn that the coroutines among its arguments were never awaited.
         for argument in inspect.getcoroutinelocals(work).values():
             if isinstance(argument, Coroutine):
                 _unwind(argument)
-    for _ in range(_CLEANUPS_MAX):
-        try:
+    first = Abandoned()
+    # Errors of the cleanup do not matter.
+    with suppress(BaseException):
+        work.throw(first)
+        for _ in range(_CLEANUPS_MAX):
             work.throw(Abandoned())
-        except BaseException:  # noqa: BLE001  (errors of the cleanup do not matter)
-            return
+    return first
 
 
 @contextmanager

@@ -217,7 +217,7 @@ class SimulatedStream:
             if self._closing:
                 self._send_reset()
                 return
-            self._protocol.data_received(data)
+            self._receive(data)
         if ended and not self._fin_seen:
             self._fin_seen = True
             if other._closing:
@@ -227,7 +227,31 @@ class SimulatedStream:
                 if other._fin_seen:
                     self._network.drop(self)
 
+    def _receive(self, data: bytes) -> None:
+        self._protocol.data_received(data)
+
     # Faults.
+
+    def discard_write_buffer(self) -> None:
+        """Drop the bytes beyond the TCP window, which the kernel has not taken yet, and send the FIN."""
+        room, pieces = WINDOW_BYTES, [*self._in_flight]
+        self._in_flight.clear()
+        for arrival_s, data in pieces:
+            if data and room > 0:
+                self._in_flight.append((arrival_s, data[:room]))
+                room -= len(data)
+        self._undelivered_bytes, self._fin_sent = min(self._undelivered_bytes, WINDOW_BYTES), False
+        self.write_eof()
+
+    def hand_to_kernel(self, kernel: Process) -> None:
+        """Close the end of a dead process. The kernel still sends its bytes, and resets new input."""
+        self.process, self._protocol = kernel, asyncio.Protocol()
+        self._context = self._arrival.context = kernel.context
+        self._closing = self._loss_reported = self._reading = True
+        self.discard_write_buffer()
+        # The arrivals that were scheduled for the process have ended with it.
+        for arrival_s, _ in self.other._in_flight:
+            self._post(arrival_s, self.arrive)
 
     def vanish(self, *, silent: bool) -> None:
         """Drop this end and its undelivered bytes. The other end gets a reset, unless ``silent``."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import sys
 import time
 from contextlib import suppress
 
@@ -121,6 +122,95 @@ async def logging_it():
 def test_an_assertion_that_is_only_logged_fails_the_run(program):
     with pytest.raises(AssertionError, match="two leaders"):
         simulate(lambda world: program())
+
+
+async def cleaning_up():
+    try:
+        await watchdog()
+    finally:
+        await asyncio.sleep(100)
+
+
+async def in_a_group_that_cleans_up():
+    async def sibling():
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(100)
+        await asyncio.sleep(100)
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(watchdog())
+        tasks.create_task(sibling())
+
+
+async def after_another_error():
+    with suppress(ConnectionError):
+        await asyncio.gather(asyncio.open_connection("nowhere", 80), watchdog())
+    await asyncio.sleep(100)
+
+
+async def shielded_from_a_timeout():
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.shield(watchdog()), 0.5)
+    await asyncio.sleep(100)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize(
+    "program", [cleaning_up, in_a_group_that_cleans_up, after_another_error, shielded_from_a_timeout]
+)
+def test_an_assertion_that_is_delayed_or_dropped_fails_the_run(program, crashes):
+    async def story(world):
+        world.start("shop", program)
+        await asyncio.sleep(5)
+        if crashes:
+            world.crash("shop")
+
+    with pytest.raises(AssertionError, match="two leaders"):
+        simulate(story)
+
+
+def test_a_program_runs_although_the_story_ends_at_once():
+    async def program():
+        raise KeyError("started")
+
+    async def story(world):
+        world.start("shop", program)
+
+    for seed in range(5):
+        with pytest.raises(KeyError, match="started"):
+            simulate(story, seed=seed)
+
+
+@pytest.mark.parametrize("end", ["return", "exit", "cancel all tasks"])
+def test_a_program_that_ends_cancels_only_its_own_tasks(end):
+    async def background(name):
+        try:
+            await asyncio.sleep(100)
+        finally:
+            ended.append(name)
+
+    async def program():
+        task = asyncio.create_task(background("own"))
+        await asyncio.sleep(1)
+        if end == "exit":
+            sys.exit(0)
+        if end == "cancel all tasks":
+            assert asyncio.all_tasks() == {task, asyncio.current_task()}
+            task.cancel()
+
+    async def story(world):
+        world.start("other", lambda: background("other"))
+        world.start("shop", program)
+        await asyncio.sleep(5)
+        return [*ended]
+
+    ended = []
+    assert simulate(story) == ["own"]
+
+
+def test_a_run_file_that_cannot_be_written_is_refused_before_the_run(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        simulate(pytest.fail, record=tmp_path / "missing" / "run.jsonl")
 
 
 def test_a_refusal_that_gather_returns_fails_the_run():

@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import secrets
+import subprocess
 import threading
 import time
 import uuid
@@ -84,6 +85,24 @@ def test_the_real_sources_return_after_a_failure():
     assert 0 < monotonic() - monotonic_before_s < 100
     assert os.urandom.__self__ is not None
     assert os.urandom.__name__ == "urandom"
+
+
+@pytest.mark.parametrize("start", [partial(subprocess.run, ["true"]), partial(os.system, "true"), os.fork])
+def test_subprocesses_are_refused(start):
+    async def story(world):
+        start()
+
+    with pytest.raises(SimulationError, match="a subprocess is not possible"):
+        simulate(story)
+
+
+def test_as_completed_starts_its_coroutines_in_order():
+    async def story(world):
+        return [
+            await done for done in asyncio.as_completed([asyncio.sleep(1, number) for number in range(20)])
+        ]
+
+    assert simulate(story) == simulate(story)
 
 
 def test_other_threads_keep_the_real_clocks():

@@ -38,7 +38,7 @@ def test_each_kind_of_fault_breaks_the_lease_and_shrinks_to_one(kind):
     seed, error = first_failure(story, shrink=True)
     assert [fault.kind for fault in error.sadik_history.faults] == [kind]
     label = re.search(r"only_faults=\['(\w+)'\]", "\n".join(error.__notes__))[1]
-    with pytest.raises(AssertionError, match="is still working") as replayed:
+    with pytest.raises(AssertionError, match="was still working") as replayed:
         simulate(story, seed=seed, only_faults=[label])
     assert replayed.value.sadik_history == error.sadik_history
 
@@ -71,13 +71,13 @@ def test_a_story_that_keeps_state_is_not_shrunk():
 @pytest.mark.deep
 def test_the_example_prints_the_failure_of_the_manual(tmp_path):
     page = (Path(lease.__file__).parents[1] / "study" / "programs.md").read_text()
-    documented = re.search(r"lease\.py\n\.\.\.\n(.*?)```", page, re.DOTALL)[1]
+    documented = re.search(r"lease\.py\n(.*?)```", page, re.DOTALL)[1]
     ran = subprocess.run([sys.executable, lease.__file__], cwd=tmp_path, capture_output=True, text=True)
 
     def without_numbers(text):
         return re.sub(r"[-+]?[\d.]+|first|second", "#", text)
 
-    assert without_numbers(ran.stderr).endswith(without_numbers(documented))
+    assert without_numbers(ran.stdout) == without_numbers(documented)
     assert read_run((tmp_path / "lease.jsonl").read_text()).setup.failure.startswith("AssertionError")
 
 

@@ -133,6 +133,52 @@ def test_a_transport_has_the_whole_interface():
     with_shop(test)
 
 
+def test_a_buffered_protocol_receives_data():
+    class Receiver(asyncio.BufferedProtocol):
+        buffer, received = bytearray(2), b""
+
+        def get_buffer(self, size):
+            return self.buffer
+
+        def buffer_updated(self, size):
+            self.received += self.buffer[:size]
+
+    async def test(world):
+        transport, protocol = await asyncio.get_running_loop().create_connection(Receiver, "shop", 80)
+        transport.write(b"hello")
+        await asyncio.sleep(1)
+        with pytest.raises(TypeError, match="'bogus'"):
+            await asyncio.open_connection("shop", 80, bogus=1)
+        return protocol.received
+
+    assert with_shop(test) == b"hello"
+
+
+@pytest.mark.parametrize("end", ["abort", "crash"])
+def test_bytes_in_flight_arrive_after_an_abort_or_a_crash(end):
+    async def story(world):
+        def say_goodbye(reader, writer):
+            writer.write(b"bye")
+            writer.transport.abort() if end == "abort" else world.crash("shop")
+
+        world.start("shop", partial(serve, say_goodbye), site="ams")
+        await asyncio.sleep(1)
+        reader, _writer = await asyncio.open_connection("shop", 80)
+        return await reader.read()
+
+    assert simulate(story) == b"bye"
+
+
+def test_a_loopback_listener_that_another_machine_reaches_by_name_gives_a_warning():
+    async def story(world):
+        world.start("shop", partial(serve, host="127.0.0.1"))
+        await asyncio.sleep(1)
+        await round_trips_ms(world)
+
+    with pytest.warns(UserWarning, match="shop:80 listens only on loopback"):
+        simulate(story)
+
+
 def test_the_loop_has_each_method_of_the_interface():
     methods = [name for name in dir(asyncio.AbstractEventLoop) if not name.startswith("_")]
     assert [
@@ -166,9 +212,10 @@ def test_other_calls_of_the_loop_are_refused(call):
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "::1"])
-def test_localhost_is_the_machine_itself(host):
+@pytest.mark.parametrize("bound", ["0.0.0.0", "127.0.0.1"])
+def test_localhost_is_the_machine_itself(host, bound):
     async def service(name):
-        await asyncio.start_server(lambda _, writer: (writer.write(name), writer.close()), "0.0.0.0", 80)
+        await asyncio.start_server(lambda _, writer: (writer.write(name), writer.close()), bound, 80)
         await asyncio.sleep(1)
         reader, writer = await asyncio.open_connection(host, 80)
         writer.write_eof()
@@ -282,9 +329,11 @@ def test_an_aiohttp_server_and_client_run_unchanged_and_repeatably():
     assert first[0] == 7
 
 
-def test_an_assertion_in_an_aiohttp_handler_fails_the_run():
-    with pytest.raises(AssertionError, match="over the limit"):
-        simulate(partial(counter_story, limit=2))
+@pytest.mark.parametrize(("limit", "error"), [(2, AssertionError), (None, TypeError)])
+def test_a_bug_in_an_aiohttp_handler_fails_the_run_even_without_a_log(limit, error, caplog):
+    caplog.set_level("CRITICAL", "aiohttp")
+    with pytest.raises(error):
+        simulate(partial(counter_story, limit=limit))
 
 
 # Links.
