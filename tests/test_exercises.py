@@ -27,6 +27,7 @@ ANSWERS = [
     r"(?=.*\n-[^\n]*bob: error: UNAVAILABLE).*\n\+[^\n]*bob: milk",
     r"default +30 +0\s+yours +30 +30",
     r"UnionCart, seed 1: removed items are back.*(\nCart, seed \d: correct){3}",
+    r"was still working.*only_faults=\['pause\d+'\].*was still working.*only_faults=\['clock\d+'\]",
 ]
 """For each exercise, a pattern for the output that its answer refers to."""
 
