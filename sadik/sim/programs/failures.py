@@ -1,4 +1,8 @@
-"""Finds the failures of a simulated program that raise no error in its story, and explains timeouts."""
+"""Finds the failures of a simulated program that raise no error in its story, and explains timeouts.
+
+Three kinds of errors are told apart. An *assertion* fails the run wherever it was lost. An error that *faults
+can cause* is excused if its program had no chance to retrieve it. Any other error must be retrieved.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,11 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
+import aiohttp
+from aiohttp.http import HttpProcessingError
+
 import sadik
+from sadik.errors import StorageError, Unavailable
 from sadik.sim.runtime.loop import VirtualLoop, process_of
 
 _LIBRARIES: Final = (
@@ -21,6 +29,10 @@ _LIBRARIES: Final = (
     f"{Path(sadik.__file__).parent}/",
 )
 _TASKS_SHOWN: Final = 20
+_OF_FAULTS: Final = (
+    *(Unavailable, StorageError),
+    *(ConnectionError, TimeoutError, asyncio.IncompleteReadError, aiohttp.ClientError, HttpProcessingError),
+)
 
 
 def leaves(error: BaseException | None) -> Iterator[BaseException]:
@@ -34,6 +46,16 @@ def leaves(error: BaseException | None) -> Iterator[BaseException]:
 
 def assertion_in(error: BaseException | None) -> AssertionError | None:
     return next((leaf for leaf in leaves(error) if isinstance(leaf, AssertionError)), None)
+
+
+def can_faults_cause(error: BaseException | None) -> bool:
+    return all(isinstance(leaf, _OF_FAULTS) for leaf in leaves(error))
+
+
+def is_dropping_errors(caller: FrameType) -> bool:
+    """Whether a frame is the callback of a finished ``gather`` or ``shield``, which drops its error."""
+    outer = caller.f_locals.get("outer") if caller.f_globals is vars(asyncio.tasks) else None
+    return outer is not None and outer.done()
 
 
 @contextmanager
@@ -63,6 +85,7 @@ def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, Base
     found = [thing for thing in found if getattr(thing, "_loop", None) is loop]
     # A stream keeps the error of its connection in a future for ``wait_closed``, which is optional.
     optional = {id(getattr(thing, "_closed", None)) for thing in found}
+    awaited = {*_awaited_together(loop, found)}
     failed: list[tuple[float, BaseException]] = []
     for thing in found:
         if isinstance(thing, asyncio.TaskGroup):
@@ -71,8 +94,22 @@ def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, Base
             failed += [(loop.now_s, assertion) for assertion in held if assertion]
         # asyncio clears this flag when the error is retrieved.
         elif getattr(thing, "_log_traceback", False) and id(thing) not in optional:
-            failed.append((min(getattr(thing, "ended_s", loop.now_s), loop.now_s), thing.exception()))
+            process = process_of(thing) if isinstance(thing, asyncio.Task) else None
+            had_no_chance = thing in awaited or (process is not None and not process.alive)
+            if not (can_faults_cause(error := thing.exception()) and had_no_chance):
+                failed.append((min(getattr(thing, "ended_s", loop.now_s), loop.now_s), error))
     return sorted(failed, key=lambda failure: failure[0])
+
+
+def _awaited_together(loop: VirtualLoop, futures: list[Any]) -> Iterator[asyncio.Future[Any]]:
+    """Yield the futures of each ``gather`` and ``wait`` that still waits for some of them."""
+    for future in futures:
+        if hasattr(future, "_children") and not future.done():
+            yield from future._children
+    for task in asyncio.tasks.all_tasks(loop):
+        for frame in _frames(task):
+            if frame.f_code is asyncio.wait.__code__:
+                yield from frame.f_locals["fs"]
 
 
 @contextmanager
@@ -83,6 +120,7 @@ def reporting_logged_assertions(fail: Callable[[BaseException], None]) -> Iterat
     def make_and_check(*arguments: Any, **named: Any) -> logging.LogRecord:
         record = make_record(*arguments, **named)
         if isinstance(record.exc_info, tuple) and (error := assertion_in(record.exc_info[1])):
+            error.add_note("the program has logged this assertion, which fails the run even if it was caught")
             fail(error)
         return record
 

@@ -41,6 +41,9 @@ class _Partition(NamedTuple):
     is_one_way: bool
     faults: list[Fault]
 
+    def separates(self, names: Names, others: Names) -> bool:
+        return self[:2] == (names, others) or (self[:2] == (others, names) and not self.is_one_way)
+
 
 class Links:
     """Draws the latency of each message, and opens and closes the network's paths.
@@ -136,7 +139,7 @@ class Links:
     def heal(self, names: Names, others: Names) -> None:
         """End the oldest partition of these sides, or without any names all partitions."""
         ending = self._partitions[:]
-        if names and not (ending := [known for known in ending if known[:2] == (names, others)][:1]):
+        if names and not (ending := [known for known in ending if known.separates(names, others)][:1]):
             raise InvalidRequest(
                 "no active cut has these sides; heal() without arguments ends all network partitions"
             )

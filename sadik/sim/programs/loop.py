@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import random
 import socket
@@ -12,7 +13,7 @@ from asyncio import all_tasks
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
-from sadik.sim.programs.failures import assertion_in
+from sadik.sim.programs.failures import assertion_in, is_dropping_errors
 from sadik.sim.programs.network import ProgramNetwork, SimulatedSocket
 from sadik.sim.runtime.loop import (
     PROCESS,
@@ -28,6 +29,7 @@ from sadik.sim.runtime.network import Factory, SimulatedListener
 T = TypeVar("T")
 
 _BACKLOG: Final = 100
+_FINAL_TURNS_MAX: Final = 100
 _OPTIONS: Final = {
     *inspect.signature(asyncio.BaseEventLoop.create_server).parameters,
     *inspect.signature(asyncio.BaseEventLoop.create_connection).parameters,
@@ -45,15 +47,17 @@ class ProgramTask(SimTask[T]):
     ended_s = float("inf")
 
     def cancel(self, msg: Any = None) -> bool:
+        if self is getattr(self.get_loop(), "supervisor", None):
+            refuse("cancelling the tasks of all machines", "call asyncio.all_tasks through its module")
         return not self.done() and super().cancel(msg)
 
     def exception(self) -> BaseException | None:
-        error, caller = super().exception(), sys._getframe(1)
-        # ``gather`` and ``shield`` retrieve and drop the errors that come after their own future is done.
-        if (assertion := assertion_in(error)) and caller.f_globals is vars(asyncio.tasks):
-            outer = caller.f_locals.get("outer")
-            if outer is not None and outer.done():
-                self.get_loop().call_exception_handler({"exception": assertion})
+        error = super().exception()
+        if (assertion := assertion_in(error)) and is_dropping_errors(sys._getframe(1)):
+            assertion.add_note(
+                "gather or shield would have dropped this assertion, because it had already ended"
+            )
+            self.get_loop().call_exception_handler({"exception": assertion})
         return error
 
 
@@ -103,10 +107,14 @@ class ProgramLoop(VirtualLoop):
         # Interrupted cleanups leave open connections, and coroutines that are never awaited.
         with warnings.catch_warnings(action="ignore"):
             super().abandon()
+            self.streams.release_protocols()
+            gc.collect(0)
 
     def _on_abandoned(self, thrown: Abandoned) -> None:
         if assertion := assertion_in(thrown.__context__):
-            assertion.add_note("its task was still cleaning up when its process or the story ended")
+            assertion.add_note(
+                "its task was still in a `finally` or `except` block when its process or the story ended"
+            )
             self.fail(assertion)
 
     def create_task(self, coro: Any, **options: Any) -> SimTask[Any]:
@@ -120,6 +128,13 @@ class ProgramLoop(VirtualLoop):
         return {
             task for task in all_tasks(self) if process_of(task) is process and task is not self.supervisor
         }
+
+    async def finish_instant(self) -> None:
+        """Let the other processes run until they wait, or for a limited number of turns."""
+        for _ in range(_FINAL_TURNS_MAX):
+            await asyncio.sleep(0)
+            if not self._runnable:
+                return
 
     def _on_task_end(self, task: Any) -> None:
         task.ended_s = self.now_s

@@ -29,6 +29,7 @@ from sadik.sim.runtime.stream import SimulatedStream
 
 Endpoint = tuple[str, int]
 
+_PIECE_BYTES: Final = 16 << 10
 _LOOPBACK: Final = "127.0.0.1"
 _LOOPBACK_HOSTS: Final = ("localhost", _LOOPBACK, "::1")
 _OWN_HOSTS: Final = (*_LOOPBACK_HOSTS, "0.0.0.0", "::", "")
@@ -55,7 +56,7 @@ class ProgramNetwork(Network):
 
     def publish(self, address: Address, host: str, port: int) -> None:
         """Lead the connections to an address to a port of a machine."""
-        self._targets[_key(address.host, address.port)] = host, port
+        self._targets[_normalized(address.host, address.port)] = host, port
 
     def host_named(self, name: str) -> str:
         """The IP address of a machine's name or of ``localhost``. Other names stay as they are."""
@@ -67,9 +68,10 @@ class ProgramNetwork(Network):
         own = PROCESS.get(self.loop.harness).host, port
         if host in _OWN_HOSTS and own in self._listeners:
             return own
-        if (target := self._targets.get(_key(host, port))) is not None:
+        if (target := self._targets.get(_normalized(host, port))) is not None:
             return target
-        if (target := (self.host_named(host), port)) != own and target in self._loopback_only:
+        target = self.host_named(host), port
+        if target != own and target in self._loopback_only:
             warnings.warn(
                 f"{host}:{port} listens only on loopback, so a real connection would fail", stacklevel=1
             )
@@ -77,7 +79,7 @@ class ProgramNetwork(Network):
 
     def check_free(self, host: str, port: int) -> None:
         """Raise ``OSError`` if a machine listens on an address."""
-        if self._targets.get(_key(host, port)) in self._listeners:
+        if self._targets.get(_normalized(host, port)) in self._listeners:
             raise OSError(errno.EADDRINUSE, f"{host}:{port} is in use")
 
     async def bind(self, factory: Factory, hosts: Sequence[str], port: int) -> SimulatedListener:
@@ -113,6 +115,11 @@ class ProgramNetwork(Network):
             if stream.process is process and isinstance(stream, ProgramStream):
                 stream.hand_to_kernel(kernel)
         super().died(process)
+
+    def release_protocols(self) -> None:
+        """Drop the references to the objects of programs, at the end of the run."""
+        for references in (self._streams, self._listeners, self.servers):
+            references.clear()
 
     def _new_end(self, network: Network, process: Process, number: int, *ends: Endpoint) -> SimulatedStream:
         kind = ProgramStream if self.peer_endpoints.isdisjoint(ends) else RecordedStream
@@ -202,6 +209,11 @@ class ProgramStream(RecordedStream, asyncio.Transport):
             self.discard_write_buffer()
             self._report_lost(None)
 
+    def _send(self, data: bytes) -> None:
+        """Send a long write in pieces, because a program must not expect to read it at once."""
+        for first in range(0, len(data) or 1, _PIECE_BYTES):
+            super()._send(data[first : first + _PIECE_BYTES])
+
     def _receive(self, data: bytes) -> None:
         if isinstance(self._protocol, asyncio.BufferedProtocol):
             asyncio.protocols._feed_data_to_buffered_proto(self._protocol, data)  # type: ignore[attr-defined]
@@ -223,5 +235,5 @@ class ProgramStream(RecordedStream, asyncio.Transport):
         return [message]
 
 
-def _key(host: str, port: int) -> Endpoint:
+def _normalized(host: str, port: int) -> Endpoint:
     return _LOOPBACK if host == "localhost" else host, port

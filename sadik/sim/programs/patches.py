@@ -6,19 +6,14 @@ import asyncio
 from asyncio import as_completed
 from collections.abc import Awaitable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any
 from unittest.mock import patch
 
 import aiohttp
-from aiohttp.http import HttpProcessingError
 
-from sadik.errors import SadikError
-from sadik.sim.programs.failures import leaves
+from sadik.sim.programs.failures import can_faults_cause
 from sadik.sim.programs.loop import ProgramLoop
 from sadik.sim.programs.network import SimulatedSocket
-
-_CAUSED_BY_FAULTS: Final = (SadikError, OSError, aiohttp.ClientError, HttpProcessingError)
-"""The errors that a correct handler may leave to aiohttp, which answers with status 500."""
 
 
 @contextmanager
@@ -29,7 +24,8 @@ def patched_libraries(loop: ProgramLoop) -> Iterator[None]:
         return loop.own_tasks() if is_simulated else asyncio.tasks.all_tasks(of)
 
     def on_handler_error(handler: object, *message: object, exc_info: Any = None) -> None:
-        if not all(isinstance(error, _CAUSED_BY_FAULTS) for error in leaves(exc_info)):
+        # A correct handler may leave the error of a fault to aiohttp, which answers with status 500.
+        if not can_faults_cause(exc_info):
             loop.fail(exc_info)
 
     with (

@@ -14,11 +14,14 @@ import random
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Final, Protocol
 
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.sim.programs.hosting import ProgramMachine
+from sadik.sim.programs.machines import STORY_HOST
+from sadik.sim.runtime.loop import Process
 
 DEFAULT_KINDS: Final = ("split", "crash", "pause")
 KINDS: Final = (*DEFAULT_KINDS, "one_way", "power_cut", "clock")
@@ -86,7 +89,9 @@ class RandomFaults:
         self._selection.entered += 1
         of_network = [kind for kind in kinds if kind in _NETWORK_KINDS]
         groups = of_network, [kind for kind in kinds if kind not in of_network]
-        tasks = asyncio.gather(*(self._strike_repeatedly(group) for group in groups if group))
+        # In a process of their own, the faults are safe from a story that cancels all its tasks.
+        start = partial(asyncio.create_task, context=Process("faults", STORY_HOST).context)
+        tasks = asyncio.gather(*(start(self._strike_repeatedly(group)) for group in groups if group))
         try:
             yield
         finally:

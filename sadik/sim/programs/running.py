@@ -14,7 +14,6 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from math import ulp
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
@@ -146,8 +145,8 @@ async def _supervise(
     await asyncio.wait(ends, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     raised = task.exception() if task.done() else None
     if task.done() and raised is None and not loop.failed.done():
-        # Finish this instant, so that a program which the story has just started runs at all.
-        await asyncio.sleep(ulp(loop.now_s))
+        # A program that the story has just started has not run yet.
+        await loop.finish_instant()
     unretrieved = failures.unretrieved(loop, new_objects())
     if error := (loop.failed.result() if loop.failed.done() else raised):
         outcome.error, outcome.failed_s = error, loop.now_s

@@ -7,7 +7,7 @@ import gc
 import logging
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -167,6 +167,52 @@ def test_an_assertion_that_is_delayed_or_dropped_fails_the_run(program, crashes)
 
     with pytest.raises(AssertionError, match="two leaders"):
         simulate(story)
+
+
+async def refused():
+    await asyncio.open_connection("nowhere", 80)
+
+
+async def gathering():
+    await asyncio.gather(refused(), asyncio.sleep(100), return_exceptions=True)
+
+
+async def waiting():
+    await asyncio.wait([asyncio.create_task(refused()), asyncio.create_task(asyncio.sleep(100))])
+
+
+async def only_holding():
+    task = asyncio.create_task(refused())
+    await asyncio.sleep(100)
+    task.cancel()
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("program", [gathering, waiting, only_holding])
+def test_the_error_of_a_fault_is_excused_only_if_its_program_had_no_chance_to_retrieve_it(program, crashes):
+    async def story(world):
+        world.start("shop", program)
+        await asyncio.sleep(5)
+        if crashes:
+            world.crash("shop")
+
+    is_lost = program is only_holding and not crashes
+    with pytest.raises(ConnectionRefusedError) if is_lost else nullcontext():
+        simulate(story)
+
+
+def test_a_story_may_cancel_all_its_tasks_and_leave_a_busy_one():
+    async def busy():
+        while True:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+
+    async def story(world):
+        world.start("shop", asyncio.Event().wait)
+        async with world.random_faults():
+            assert asyncio.all_tasks() == {asyncio.current_task()}
+        return asyncio.create_task(busy())
+
+    assert not simulate(story).done()
 
 
 def test_a_program_runs_although_the_story_ends_at_once():

@@ -133,6 +133,15 @@ def test_a_transport_has_the_whole_interface():
     with_shop(test)
 
 
+def test_a_long_write_arrives_in_pieces():
+    async def test(world):
+        reader, writer = await asyncio.open_connection("shop", 80)
+        writer.write(bytes(100_000))
+        return len(await reader.read(100_000))
+
+    assert with_shop(test) < 100_000
+
+
 def test_a_buffered_protocol_receives_data():
     class Receiver(asyncio.BufferedProtocol):
         buffer, received = bytearray(2), b""
@@ -348,7 +357,7 @@ def test_the_connections_of_the_story_have_latencies_and_partitions():
             world.split(*sides)
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(round_trips_ms(world), 10)
-            world.heal(*sides)
+            world.heal(*reversed(sides))
         with pytest.raises(InvalidRequest, match="the story itself cannot be paused"):
             world.pause("story")
 
