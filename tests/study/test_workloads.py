@@ -90,7 +90,7 @@ def test_monitor_log_keeps_transactions_and_reports_skipped_lines(tmp_path, enco
         ("workload=SADD", "all its arguments"),
         ("workload=SET __key__ 1 EX soon", "not an integer"),
         ("workload=monitor:missing.txt", "cannot read"),
-        ("fault=none,crash", "kill, stop, freeze"),
+        ("fault=none,flood", "crash, stop, pause"),
         ("fault=none,kill:3", "less than nodes=3"),
         ("fault=none,cut", "sites=1"),
         ("fault=none,split@5-65", "start < end <= 10 s"),
