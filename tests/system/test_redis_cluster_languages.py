@@ -31,7 +31,7 @@ from tests.system.slot_harness import (
 pytestmark = [pytest.mark.torture, pytest.mark.timeout(900)]
 
 SOURCES = Path(__file__).with_name("cluster_clients")
-_MAVEN = "mvn -q -B dependency:copy-dependencies -DoutputDirectory=lib"
+_MAVEN = "mvn -q -B validate dependency:copy-dependencies -DoutputDirectory=lib"
 PROGRAMS = {
     "ioredis": ("js", "npm install", "node story.js ioredis"),
     "node-redis": ("js", "npm install", "node story.js node-redis"),
