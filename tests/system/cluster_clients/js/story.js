@@ -61,8 +61,7 @@ async function check(client) {
   assert.deepEqual(await client.call("ZRANGE", "sorted", "0", "-1"), ["a", "b"]);
   assert.equal(await client.script(["{cart}:owner", "{cart}:items"], "Ada"), 1);
   assert.deepEqual(await client.call("MGET", "{cart}:owner", "{cart}:items"), ["Ada", "1"]);
-  let hear;
-  const heard = new Promise((resolve) => (hear = resolve));
+  const { promise: heard, resolve: hear } = Promise.withResolvers();
   await client.subscribe("news", hear);
   await client.publish("news", "hello");
   assert.equal(await heard, "hello");
