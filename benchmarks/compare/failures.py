@@ -190,7 +190,7 @@ class Store(NamedTuple):
 def sadik(directory: Path) -> Iterator[Store]:
     network, library, sign = Network(3), directory / "slow_disk.so", directory / "slow"
     source = HERE.parent / "load" / "slow_disk.c"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, source], check=True)
     with Cluster(directory, 3, options=["--insecure"]) as cluster:
         first, _, victim = cluster.nodes
         for number, node in enumerate(cluster.nodes):

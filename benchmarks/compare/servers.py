@@ -38,7 +38,7 @@ def build_load_generator(directory: str, *, with_tls: bool = False) -> str:
     """Compile the load generator, and return its path. TLS needs the headers of OpenSSL."""
     program, source = f"{directory}/respbench", str(HERE.parent / "load" / "respbench.c")
     flags = ["-DWITH_TLS", "-lssl"] if with_tls else []
-    subprocess.run(["cc", "-O2", "-o", program, source, *flags], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-o", program, source, *flags], check=True)
     return program
 
 

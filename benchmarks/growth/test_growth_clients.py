@@ -68,7 +68,7 @@ def test_command_at_depth_16(node: ClusterNode, growth: Growth, command: str, pl
 def test_new_connections_beside_busy_clients(node: ClusterNode, growth: Growth, tmp_path: Path) -> None:
     program = str(tmp_path / "respbench")
     source = Path(__file__).parents[1] / "load" / "respbench.c"
-    subprocess.run(["cc", "-O2", "-o", program, str(source)], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-o", program, str(source)], check=True)
 
     def connect_ms(busy: int) -> float:
         load = subprocess.Popen(

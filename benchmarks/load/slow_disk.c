@@ -7,7 +7,7 @@
 
 static int slowly(long call, int descriptor) {
     const char *sign = getenv("SLOW_DISK");
-    if (sign != NULL && access(sign, F_OK) == 0) {
+    if (sign != nullptr && access(sign, F_OK) == 0) {
         usleep(500000);
     }
     return (int)syscall(call, descriptor);
