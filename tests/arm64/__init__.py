@@ -3,6 +3,5 @@
 from tests.version_bounds import ROOT
 
 BUILD = ROOT / "build" / "arm64"
-SYSROOT = BUILD / "root"
 TREE = BUILD / "sadik"
-PYTHON = SYSROOT / "usr/bin/python-qemu"
+PYTHON = BUILD / "python/bin/python-qemu"

@@ -2,13 +2,12 @@
 
 Everything goes into ``build/arm64``, so the host needs no arm64 packages, no binfmt_misc and no root:
 
-``root/``    Debian's arm64 Python, unpacked, with arm64 wheels of the dependencies
+``python/``  conda-forge's arm64 build of the running Python version, with arm64 wheels of the dependencies
+``gcc/``     conda-forge's newest cross compiler, with the C library for arm64
 ``sadik/``   a copy of the sources, with the cross-built kernels
 
 Arguments are passed to pytest instead of ``tests/kernels``, and then the mixed cluster does not run.
 """
-
-from __future__ import annotations
 
 import os
 import platform
@@ -16,45 +15,24 @@ import shlex
 import shutil
 import subprocess
 import sys
-from pathlib import Path
+import sysconfig
 
-from tests.arm64 import BUILD, PYTHON, SYSROOT, TREE
+from tests.arm64 import BUILD, PYTHON, TREE
 from tests.version_bounds import PYPROJECT, ROOT
 
-COMPILER = "aarch64-linux-gnu-gcc"
+VERSION = sysconfig.get_python_version()
+PREFIX, GCC = BUILD / "python", BUILD / "gcc"
+TARGET = "aarch64-conda-linux-gnu"
 PREREQUISITES = {
-    COMPILER: "gcc-aarch64-linux-gnu",
-    "/usr/aarch64-linux-gnu/include/stdio.h": "libc6-dev-arm64-cross",
-    "qemu-aarch64": "qemu-user",
+    "micromamba": "see https://mamba.readthedocs.io",
+    "qemu-aarch64": "on Debian: apt install qemu-user",
 }
-"""Programs and files, with their Debian packages."""
-DEBIAN_PACKAGES = ["python3", "libpython3-dev", "libstdc++6"]
-TEST_PACKAGES = [
-    "hypothesis",
-    "lupa",
-    "pytest",
-    "pytest-benchmark",
-    "pytest-timeout",
-    "redis",
-    "async-timeout",
-]
-"""redis needs async-timeout on Debian 12's Python, but pip evaluates that condition for the host's."""
+TEST_PACKAGES = ["hypothesis", "lupa", "pytest", "pytest-benchmark", "pytest-timeout", "redis"]
 SOURCES = ["sadik", "csrc", "tests", "setup.py", "pyproject.toml", "README.md", "LICENSE"]
 NEEDS_RLIMIT_AS = (
     "tests/kernels/test_small_differences.py::test_a_reader_that_ran_out_of_memory_raises_and_does_not_crash"
 )
 """qemu-user ignores a program's limit on its address space, which would also limit the emulator."""
-
-APT_CONFIGURATION = """
-APT::Architecture "arm64";
-#clear APT::Architectures;
-APT::Architectures {{ "arm64"; }};
-Dir::State "{0}";
-Dir::State::status "/dev/null";
-Dir::Cache "{0}";
-#clear APT::Update;
-"""
-"""The host's package sources, but a private state in which nothing is installed, and no update hooks."""
 
 
 def run(*command: object, **options) -> None:
@@ -64,58 +42,39 @@ def run(*command: object, **options) -> None:
 
 
 def check_prerequisites() -> None:
-    if platform.machine() != "x86_64" or not shutil.which("apt-get"):
-        sys.exit("make test-arm64 needs Debian on x86-64; on an arm64 machine, run `make test`")
-    missing = [
-        name for path, name in PREREQUISITES.items() if not (shutil.which(path) or Path(path).exists())
-    ]
-    if missing:
-        sys.exit(f"make test-arm64 needs more packages: apt install {' '.join(missing)}")
+    if (sys.platform, platform.machine()) != ("linux", "x86_64"):
+        sys.exit("make test-arm64 needs Linux on x86-64; on an arm64 machine, run `make test`")
+    if missing := [f"{name} ({hint})" for name, hint in PREREQUISITES.items() if not shutil.which(name)]:
+        sys.exit(f"make test-arm64 needs {' and '.join(missing)}")
 
 
-def unpack_python() -> None:
-    apt = BUILD / "apt"
-    for directory in (apt / "lists/partial", apt / "archives/partial", SYSROOT / "usr/lib"):
-        directory.mkdir(parents=True, exist_ok=True)
-    (apt / "apt.conf").write_text(APT_CONFIGURATION.format(apt))
-    apt_get = ["apt-get", "-qq", "--config-file", apt / "apt.conf"]
-    run(*apt_get, "update")
-    run(*apt_get, "install", "--download-only", "--no-install-recommends", *DEBIAN_PACKAGES)
-    for package in (apt / "archives").glob("*.deb"):
-        run("dpkg-deb", "--extract", package, SYSROOT)
-    shutil.rmtree(apt)
-    if not (SYSROOT / "lib").exists():
-        (SYSROOT / "lib").symlink_to("usr/lib")
-    # Without binfmt_misc, Linux cannot execute an arm64 program. With -0 this script becomes
-    # sys.executable, so that tests can start Python in a subprocess.
-    root = shlex.quote(str(SYSROOT))
-    PYTHON.write_text(f'#!/bin/sh\nexec qemu-aarch64 -L {root} -0 "$0" {root}/usr/bin/python3 "$@"\n')
-    PYTHON.chmod(0o755)
-
-
-def python_version() -> str:
-    return (SYSROOT / "usr/bin/python3").resolve().name.removeprefix("python")
-
-
-def prepare_sysroot() -> None:
-    """Download Python and the wheels, unless an earlier run has the same requirements."""
+def download() -> None:
+    """Download Python, the compiler and the wheels, unless an earlier run has the same requirements."""
     requirements = [*PYPROJECT["project"]["dependencies"], *TEST_PACKAGES]
     constraints, stamp = ROOT / "tests/constraints.txt", BUILD / "requirements"
-    wanted = repr([str(BUILD), DEBIAN_PACKAGES, requirements, constraints.read_text()])
+    wanted = repr([str(BUILD), VERSION, requirements, constraints.read_text()])
     if stamp.exists() and stamp.read_text() == wanted:
         return
-    print("downloading Python and its packages for arm64", flush=True)
-    stamp.unlink(missing_ok=True)
-    shutil.rmtree(SYSROOT, ignore_errors=True)
-    unpack_python()
-    packages = SYSROOT / "usr/lib/python3/dist-packages"
+    print("downloading the compiler, Python and its packages for arm64", flush=True)
+    shutil.rmtree(BUILD, ignore_errors=True)
+    create = ["micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge"]
+    private = os.environ | {"CONDA_PKGS_DIRS": str(BUILD / "downloads"), "MAMBA_REGISTER_ENVS": "false"}
+    run(*create, "--prefix", GCC, "gcc_impl_linux-aarch64", env=private)
+    run(
+        *create, "--prefix", PREFIX, "--platform=linux-aarch64", f"python={VERSION}", "libstdcxx", env=private
+    )
+    packages = PREFIX / f"lib/python{VERSION}/site-packages"
     run(
         *(sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
         *("--platform=manylinux_2_28_aarch64", "--platform=manylinux2014_aarch64", "--only-binary=:all:"),
-        *("--python-version", python_version(), "--target", packages, "--constraint", constraints),
-        *requirements,
+        *("--target", packages, "--constraint", constraints, *requirements),
     )
     (packages / "sadik.pth").write_text(f"{TREE}\n")
+    # Without binfmt_misc, Linux cannot execute an arm64 program. With -0 this script becomes
+    # sys.executable, so that tests can start Python in a subprocess.
+    sysroot, python = (shlex.quote(str(path)) for path in (GCC / TARGET / "sysroot", PREFIX / "bin/python3"))
+    PYTHON.write_text(f'#!/bin/sh\nexec qemu-aarch64 -L {sysroot} -0 "$0" {python} "$@"\n')
+    PYTHON.chmod(0o755)
     stamp.write_text(wanted)
 
 
@@ -128,14 +87,15 @@ def build_kernels() -> None:
             shutil.copytree(ROOT / name, TREE / name, ignore=shutil.ignore_patterns("*.so"))
         else:
             shutil.copy2(ROOT / name, TREE)
-    version, include = python_version(), SYSROOT / "usr/include"
+    compiler = shlex.quote(f"{GCC}/bin/{TARGET}-gcc")
     environment = os.environ | {
         "SADIK_BUILD": "kernels",
-        "CC": COMPILER,
-        "LDSHARED": f"{COMPILER} -shared",
-        # Debian's pyconfig.h includes that of the architecture from the second directory.
-        "CPPFLAGS": shlex.join([f"-I{include}/python{version}", f"-idirafter{include}"]),
-        "SETUPTOOLS_EXT_SUFFIX": f".cpython-{version.replace('.', '')}-aarch64-linux-gnu.so",
+        "CC": compiler,
+        # The linker would otherwise warn about the libgcc_s beside the host's Python.
+        "LDSHARED": f"{compiler} -shared -static-libgcc",
+        # These replace the flags of the host's Python, which may be for x86-64 only.
+        "CFLAGS": shlex.join(["-fno-strict-overflow", f"-I{PREFIX}/include/python{VERSION}"]),
+        "SETUPTOOLS_EXT_SUFFIX": f".{sys.implementation.cache_tag}-aarch64-linux-gnu.so",
     }
     # egg_info registers the entry points of the engines, hashes and transports.
     run(
@@ -145,7 +105,7 @@ def build_kernels() -> None:
 
 def main(tests: list[str]) -> None:
     check_prerequisites()
-    prepare_sysroot()
+    download()
     build_kernels()
     pytest = ["-m", "pytest", "--timeout=1800"]
     run(PYTHON, *pytest, "--deselect", NEEDS_RLIMIT_AS, *(tests or ["tests/kernels"]), cwd=TREE)
