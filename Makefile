@@ -1,6 +1,6 @@
 # One short command each to build, run, test, check, debug and bench. `make help` lists them.
 #
-# PYTHON chooses the interpreter of a new .venv (make PYTHON=python3.12 test); an existing one is kept unless told otherwise.
+# PYTHON chooses the interpreter of a new .venv (make PYTHON=python3.15 test); an existing one is kept unless told otherwise.
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -93,7 +93,7 @@ $(TOOLS):
 	@if [ "$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" != '$(VERSION)' ]; then \
 	    echo 'making $(VENV) with $(PYTHON) $(VERSION)'; $(PYTHON) -m venv --clear $(VENV); fi
 	@echo 'installing dependencies and building the kernels'
-	$(PIP) 'setuptools>=77.0.3' 'Cython>=3.3.1'
+	$(PIP) 'setuptools>=84.2.1' 'Cython>=3.3.2'
 	@touch $@
 
 $(INSTALLED): pyproject.toml | $(TOOLS)

@@ -82,6 +82,7 @@ OPTIMISE_GCC = [
 MODULE_LEVEL_GCC = ["-O1", "-finline-small-functions", "-freorder-blocks-algorithm=stc"]
 # These kernels are as fast at -O2 as at -O3, because they wait for memory, checksums, objects or the system.
 KERNELS_AT_O2 = ["frames", "mapping", "merkle", "segment"]
+STANDARD = "-std=gnu23"
 DIAGNOSTICS = [
     # GCC 14 rejects these, so a build with any other compiler must fail on them too.
     "-Werror=incompatible-pointer-types",
@@ -89,6 +90,8 @@ DIAGNOSTICS = [
     "-Werror=implicit-int",
     # Cython's overflow checks pass the operands of a pointer subtraction as integers.
     "-Wno-int-conversion" if DEBUG else "-Werror=int-conversion",
+    # Cython's helpers for calls and coroutines trigger this warning without a fault.
+    "-Wno-maybe-uninitialized",
     # Clang would warn about each option that only GCC has.
     "-Wno-unknown-warning-option",
 ]
@@ -96,7 +99,7 @@ MODULE_FLAGS = [
     # A fused multiplication would round differently from Python's.
     "-ffp-contract=off",
     # Cython's code for `X | None`, coroutines and async generators triggers these warnings without a fault.
-    *("-Wno-array-bounds", "-Wno-maybe-uninitialized", "-Wno-unused-function"),
+    *("-Wno-array-bounds", "-Wno-unused-function"),
 ]
 
 KERNELS = sorted(SOURCES.glob("*/*.pyx"))
@@ -123,7 +126,7 @@ def name_of(path):
 
 
 def flags_of(path, is_gcc):
-    always = DIAGNOSTICS if path in KERNELS else DIAGNOSTICS + MODULE_FLAGS
+    always = [STANDARD, *DIAGNOSTICS, *([] if path in KERNELS else MODULE_FLAGS)]
     if DEBUG:
         return [*always, "-O0", "-g", "-UNDEBUG"]
     if path in KERNELS:

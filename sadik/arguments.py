@@ -8,19 +8,16 @@ here.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.errors import InvalidRequest
-
-_Given = TypeVar("_Given", bound=Iterable[Any] | Container[Any])
-_Mapping = TypeVar("_Mapping", bound=Mapping[Any, Any])
 
 _STRING_TYPES: Final = (str, bytes, bytearray, memoryview)
 _COLLECTION_TYPES: Final[frozenset[object]] = frozenset({dict, frozenset, list, set, tuple})
 """The usual collection types. A lookup here is ten times as fast as a check of the abstract classes."""
 
 
-def several(given: _Given, what: str) -> _Given:
+def several[Given: Iterable[Any] | Container[Any]](given: Given, what: str) -> Given:
     """Return ``given`` if it is a collection. ``what`` names its items in the error message.
 
     Raises:
@@ -33,7 +30,7 @@ def several(given: _Given, what: str) -> _Given:
     return given
 
 
-def by_key(given: _Mapping, what: str) -> _Mapping:
+def by_key[MappingT: Mapping[Any, Any]](given: MappingT, what: str) -> MappingT:
     """Return ``given`` if it is a mapping. ``what`` names its values in the error message.
 
     Raises:

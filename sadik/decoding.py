@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import json
 import re
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,7 +19,6 @@ version 0.23 text that is no UTF-8 ends in a UnicodeDecodeError.
 """
 UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
-_Document = TypeVar("_Document")
 
 _KINDS: Final = {
     "array": "a list",
@@ -60,7 +59,7 @@ def utf8_of(data: bytes) -> bytes:
     return data.removeprefix(codecs.BOM_UTF8)
 
 
-def from_json(data: bytes, kind: type[_Document]) -> _Document:
+def from_json[Document](data: bytes, kind: type[Document]) -> Document:
     """Decode JSON that people have written. A number is accepted for a string, and the other way round.
 
     A number that becomes a string keeps all of its digits.

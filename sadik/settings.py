@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from fractions import Fraction
 from functools import lru_cache
-from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar, cast
+from typing import Any, ClassVar, Final, Literal, NamedTuple, cast
 
 from sadik.errors import InvalidRequest
 
@@ -51,7 +51,6 @@ Kind = Literal[
 
 A ``peer`` is an address that may have the scheme of a transport.
 """
-_Value = TypeVar("_Value")
 
 UNITLESS: Final[Mapping[str, int]] = {"": 1}
 UNITS: Final[Mapping[str, Mapping[str, int]]] = {
@@ -374,7 +373,7 @@ def weakness_of_secret(secret: bytes) -> str:
     return "has quotes around it" if secret[:1] == secret[-1:] and secret[:1] in (b'"', b"'") else ""
 
 
-def setting(default: _Value, kind: Kind, help: str, *, repr: bool = True, **more: Any) -> _Value:
+def setting[Value](default: Value, kind: Kind, help: str, *, repr: bool = True, **more: Any) -> Value:
     """A dataclass field that is an option; ``more`` are further fields of ``Setting``."""
     option = Setting(kind, help, default=default, **more)
     return field(default=default, repr=repr, metadata={"setting": option})

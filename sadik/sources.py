@@ -18,9 +18,7 @@ from collections.abc import Iterable
 from functools import cache, cached_property
 from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
-from typing import Final, TypeVar
-
-_Class = TypeVar("_Class", bound=type)
+from typing import Final
 
 Fingerprints = dict[str, str | None]
 """A fingerprint for each path below the checkout, or None for a missing file."""
@@ -118,11 +116,11 @@ def replacement_of(name: str, stem: str) -> ModuleSpec | None:
 # TYPE_CHECKING.
 
 
-def cclass(decorated: _Class) -> _Class:
+def cclass[Class: type](decorated: Class) -> Class:
     """The class is compiled. ``no_gc`` needs this decorator below it."""
     return decorated
 
 
-def no_gc(decorated: _Class) -> _Class:
+def no_gc[Class: type](decorated: Class) -> Class:
     """The cycle collector skips the objects of the compiled class."""
     return decorated

@@ -12,7 +12,7 @@ import math
 import random
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from sadik.comms.link import Link
 from sadik.comms.streams import StreamLinks
@@ -23,8 +23,6 @@ from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime import loop as virtual
 from sadik.sim.runtime.network import LinkConditions, Network
 from sadik.sim.runtime.stream import SimulatedStream
-
-T = TypeVar("T")
 
 
 class ScriptedLoop(virtual.VirtualLoop):
@@ -38,7 +36,7 @@ class ScriptedLoop(virtual.VirtualLoop):
             self.call_soon(due.callback, context=due.context)
 
 
-def run(scenario: Coroutine[Any, Any, T]) -> T:
+def run[T](scenario: Coroutine[Any, Any, T]) -> T:
     """Run a scenario in virtual time."""
     return virtual.run(scenario, ScriptedLoop)
 

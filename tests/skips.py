@@ -11,7 +11,6 @@ ALLOWED = (
     # The test does not apply.
     "the engine is not persistent",
     "the file system keeps its files in memory",
-    "the lowest versions have wheels only for older Pythons",
     # CI leaves these tools out, because each serves one or two tests.
     "feast is not installed",
     "musl-gcc is not installed",

@@ -172,7 +172,7 @@ def test_incompatible_pointer_types_fail_the_build_with_any_compiler(tree):
 
 
 def test_kernels_are_built_where_processes_are_not_forked(tree):
-    """Each Cython worker process imports setup.py again on macOS, and on Linux from Python 3.14 on."""
+    """Each Cython worker process imports setup.py again where processes are not forked."""
     for name in ("csrc", "sadik/kernels/native"):
         shutil.rmtree(tree / name)
         shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("*.so"))

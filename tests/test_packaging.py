@@ -166,8 +166,6 @@ def test_installed_command_reports_its_version(python, tmp_path):
 def test_programs_run_with_the_lowest_declared_dependencies(tmp_path):
     """``make test-versions`` also builds with the lowest Cython, and runs the short suite."""
     pins = version_bounds.lowest(version_bounds.PYPROJECT["project"]["dependencies"])
-    if f"python{sysconfig.get_python_version()}" != version_bounds.PYTHONS[0]:
-        pytest.skip("the lowest versions have wheels only for older Pythons")
     run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", "site", *pins, cwd=tmp_path)
     more = {"PYTHONPATH": str(tmp_path / "site")}
     program = Path(sys.executable).with_name("sadik")

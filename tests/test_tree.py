@@ -516,6 +516,7 @@ def test_repository_root_has_no_stray_files():
     names = {line.split("/")[0] for line in listed.stdout.splitlines()}
     documents = {"README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md", "LICENSE", "CITATION.cff"}
     build = {"Makefile", "MANIFEST.in", "pyproject.toml", "setup.py", ".gitignore", ".dockerignore", ".ci"}
+    build |= {".python-version"}
     assert names <= {"sadik", "csrc", "benchmarks", "tests", "docs"} | documents | build
 
 

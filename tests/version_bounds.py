@@ -1,7 +1,7 @@
 """Builds the last commit and runs ``make build test`` at both ends of the version ranges in pyproject.toml.
 
 ``lowest`` uses the oldest supported Python, with every package at its lower bound. ``newest`` uses the newest
-supported Python and the latest packages. Both interpreters must be on the PATH, named like ``python3.11``.
+supported Python and the latest packages. Both interpreters must be on the PATH, named like ``python3.14``.
 Each run has a new clone under ``build/``, which stays for debugging.
 """
 

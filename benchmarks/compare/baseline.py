@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 DRIFT_MAX = 1.25
 """The largest accepted ratio between two samples of a baseline."""
 ATTEMPTS = 5
 
-_Result = TypeVar("_Result")
 
-
-def without_drift(measure: Callable[[], tuple[_Result, Sequence[float]]]) -> _Result:
+def without_drift[Result](measure: Callable[[], tuple[Result, Sequence[float]]]) -> Result:
     """Repeat a measurement until the samples of its baseline agree. Exits if they never do.
 
     Args:

@@ -140,7 +140,7 @@ async def send(cluster: Cluster, bucket: str, requests: Sequence[Traced], trace:
     await fill(new_client(0, 0), requests)
     players = [Playback(partial(new_client, site)) for site in range(3)]
     own = [[request for request in requests if request.site == site] for site in range(3)]
-    await asyncio.gather(*map(Playback.open, players, own))
+    await asyncio.gather(*map(Playback.open, players, own, strict=True))
     words = ["record", str(trace), "--time", "1h", "--node", f"127.0.0.1:{cluster[0].http_port}"]
     recorder = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "sadik.cli.main", *words, stderr=subprocess.PIPE

@@ -6,14 +6,11 @@ import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from benchmarks.compare.servers import KEYS, Loads, processor_s
 
 LOADS = {"SET": ("set", 1), "GET": ("get", 1), "SET × 16": ("set", 16), "GET × 16": ("get", 16)}
 """The mode of the load generator, and the requests in flight on each connection."""
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -26,9 +23,9 @@ class Effort:
     checks_drift: bool = True
     before_run: Callable[[], object] = lambda: None
 
-    def turns(self, contenders: Mapping[str, Callable[[], _Result]]) -> dict[str, list[_Result]]:
+    def turns[Result](self, contenders: Mapping[str, Callable[[], Result]]) -> dict[str, list[Result]]:
         """Run the contenders in turns. Every other round is reversed, because a run may slow the next one."""
-        found: dict[str, list[_Result]] = {name: [] for name in contenders}
+        found: dict[str, list[Result]] = {name: [] for name in contenders}
         for number in range(self.rounds):
             for name in list(contenders)[:: -1 if number % 2 else 1]:
                 self.before_run()

@@ -22,12 +22,12 @@ typedef void (*guard_work_t)(void *argument);
 #else
 #define GUARD_EARLY
 #endif
-static __thread sigjmp_buf *guard_point GUARD_EARLY = NULL;
+static thread_local sigjmp_buf *guard_point GUARD_EARLY = nullptr;
 static struct sigaction guard_previous;
 static int guard_installed = 0;
 
 static void guard_handler(int number, siginfo_t *info, void *context) {
-    if (guard_point != NULL && info->si_code > 0)
+    if (guard_point != nullptr && info->si_code > 0)
         siglongjmp(*guard_point, 1);
     if (guard_previous.sa_flags & SA_SIGINFO) {
         guard_previous.sa_sigaction(number, info, context);
@@ -36,7 +36,7 @@ static void guard_handler(int number, siginfo_t *info, void *context) {
     } else {
         /* No handler wants this fault, so restore the default. The faulting instruction runs again and ends
          * the process. */
-        sigaction(number, &guard_previous, NULL);
+        sigaction(number, &guard_previous, nullptr);
         if (info->si_code <= 0)
             raise(number);
     }
@@ -63,7 +63,7 @@ static int guard_install(void) {
 static int guard_run(guard_work_t work, void *argument) {
     sigjmp_buf point;
     if (sigsetjmp(point, 0)) {
-        guard_point = NULL;
+        guard_point = nullptr;
         return -1;
     }
     guard_point = &point;
@@ -71,7 +71,7 @@ static int guard_run(guard_work_t work, void *argument) {
     guard_barrier();
     work(argument);
     guard_barrier();
-    guard_point = NULL;
+    guard_point = nullptr;
     return 0;
 }
 

@@ -18,8 +18,8 @@ static void fill_crc_table(void) {
 
 static inline unsigned slot_of_key(const uint8_t* key, size_t length) {
     const uint8_t* stop = key + length;
-    const uint8_t* first = length ? memchr(key, '{', length) : NULL;
-    const uint8_t* last = first ? memchr(first + 1, '}', (size_t)(stop - first - 1)) : NULL;
+    const uint8_t* first = length ? memchr(key, '{', length) : nullptr;
+    const uint8_t* last = first ? memchr(first + 1, '}', (size_t)(stop - first - 1)) : nullptr;
     unsigned crc = 0;
     if (last && last > first + 1) {
         key = first + 1;

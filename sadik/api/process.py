@@ -22,7 +22,7 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 
@@ -67,7 +67,6 @@ log = logging.getLogger("sadik.process")
 YOUNG_OBJECTS_MAX = 20_000
 """Python's cycle collector runs after this many new objects, by when those of one turn should be freed."""
 
-_Result = TypeVar("_Result")
 Drained = Callable[[], Awaitable[None]]
 """A function that a stop awaits after the clients are answered, and before the links close."""
 
@@ -379,7 +378,7 @@ def _certificates(config: NodeConfig) -> Certificates | None:
     return certificates
 
 
-async def _unless_stopped(work: Coroutine[Any, Any, _Result], stop: asyncio.Event) -> _Result | None:
+async def _unless_stopped[Result](work: Coroutine[Any, Any, Result], stop: asyncio.Event) -> Result | None:
     """The result of ``work``; None when the node is told to stop first."""
     task = asyncio.get_running_loop().create_task(work)
     stopped = asyncio.get_running_loop().create_task(stop.wait())

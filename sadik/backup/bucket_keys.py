@@ -98,7 +98,7 @@ class BackedUpKey(NamedTuple):
                 yield record_digest, name, buffered
 
 
-def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, None, None]:
+def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey]:
     """The keys of a bucket by their digests, without flushed ones. Raises SadikError, OSError."""
     if bucket.is_strong:
         for read, after, last in contents.merged.strong.partitions_of(bucket.name):

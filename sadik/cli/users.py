@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import quote, unquote_to_bytes
 
 import click
@@ -17,8 +17,6 @@ from sadik.cli.session import CliSession, RemoteCommand
 from sadik.errors import InvalidRequest
 from sadik.settings import Setting
 from sadik.shell import quoted
-
-_Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
 _LEVELS: Final = {
     "read": "Buckets that the user may read.",
@@ -83,7 +81,7 @@ def user() -> None:
     """
 
 
-def _permissions_options(function: _Decorated) -> _Decorated:
+def _permissions_options[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     """Add the options for permissions and limits, which ``add`` and ``set`` share."""
     for name, setting in reversed(LIMITS.items()):
         flag = f"--{name.removesuffix('_max').replace('_', '-')}"

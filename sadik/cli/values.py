@@ -11,7 +11,7 @@ import base64
 import os
 import sys
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -22,13 +22,12 @@ from sadik.env.clock import SystemClock
 from sadik.plurals import counted
 from sadik.shell import operand, quoted
 
-_Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 _GRACE_S: Final = 5.0
 _BUCKET_DEFAULT: Final = "0"
 """The bucket in which Redis clients start."""
 
 
-def _key_arguments(function: _Decorated) -> _Decorated:
+def _key_arguments[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     """The argument KEY and the option --bucket."""
     bucket = click.option(
         "-b",
@@ -40,10 +39,10 @@ def _key_arguments(function: _Decorated) -> _Decorated:
     return bucket(click.argument("key")(function))
 
 
-def _numbers(**helps: str) -> Callable[[_Decorated], _Decorated]:
+def _numbers[Decorated: Callable[..., Any]](**helps: str) -> Callable[[Decorated], Decorated]:
     """A decorator that adds numeric options, named like the node's query parameters."""
 
-    def decorate(function: _Decorated) -> _Decorated:
+    def decorate(function: Decorated) -> Decorated:
         for name, text in reversed(helps.items()):
             flags = [f"-{name}"] if len(name) == 1 else [f"--{name.replace('_', '-')}"]
             metavar = "MS" if name.endswith("_ms") else "N"

@@ -13,12 +13,10 @@ import threading
 import time
 import types
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.client.blocking_calls import BlockingCalls
 from sadik.errors import InvalidRequest
-
-_Result = TypeVar("_Result")
 
 NOT_OPEN: Final = "the client is not open; use `with` or call open()"
 
@@ -85,7 +83,7 @@ class SharedLoop(asyncio.SelectorEventLoop):
         if self.in_caller_thread:
             self.call_soon_threadsafe(lambda: None)
 
-    def run_as_task(self, work: Coroutine[Any, Any, _Result], awaited: object = None) -> _Result:
+    def run_as_task[Result](self, work: Coroutine[Any, Any, Result], awaited: object = None) -> Result:
         """Continue a coroutine as a task, and return its result. An interrupt of the caller cancels it.
 
         The caller holds the lock, which is released until the task is done.
@@ -97,7 +95,7 @@ class SharedLoop(asyncio.SelectorEventLoop):
             work.close()
             raise InvalidRequest(NOT_OPEN)
 
-        async def remainder() -> _Result:
+        async def remainder() -> Result:
             return await _resume(work, awaited)
 
         ended = threading.Condition(self._lock)
@@ -141,7 +139,7 @@ class _Selector(selectors.DefaultSelector):
 
 
 @types.coroutine
-def _resume(work: Coroutine[Any, Any, _Result], awaited: object) -> Generator[object, None, _Result]:
+def _resume[Result](work: Coroutine[Any, Any, Result], awaited: object) -> Generator[object, None, Result]:
     """Like ``await work``, for a coroutine that has already started and has yielded ``awaited``."""
     try:
         while True:
@@ -152,5 +150,5 @@ def _resume(work: Coroutine[Any, Any, _Result], awaited: object) -> Generator[ob
             else:
                 awaited = work.send(None)
     except StopIteration as end:
-        result: _Result = end.value
+        result: Result = end.value
         return result

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from typing import TypeVar
 
 from sadik.client.answers import Key
 from sadik.client.lists import List, Queue
 from sadik.client.shared_loop import enter_task
 from sadik.client.types import Counter, Handle, Map, Set, SortedSet
 from sadik.client.waiting import Waiting, waits
-
-_Item = TypeVar("_Item")
 
 
 class SyncHandle(Waiting):
@@ -28,10 +25,10 @@ class SyncHandle(Waiting):
         key: bytes = self._wrapped.key
         return key
 
-    def _items(self, pages: AsyncIterator[list[_Item]]) -> Iterator[_Item]:
+    def _items[Item](self, pages: AsyncIterator[list[Item]]) -> Iterator[Item]:
         """Iterate over the items of some pages. Each page is fetched when it is needed."""
 
-        async def following() -> list[_Item] | None:
+        async def following() -> list[Item] | None:
             # The loop can only close a generator that its own thread has started.
             await enter_task()
             return await anext(pages, None)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 
@@ -21,8 +21,6 @@ from sadik.client.replies import encode
 from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.kernels import digest
-
-_Answer = TypeVar("_Answer")
 
 _FIRST_CURSOR: Final = b"0"
 """The cursor that starts a scan. The last page returns it, too."""
@@ -73,16 +71,16 @@ class Handle:
         left = await self._read(int, b"PTTL")
         return left if left >= 0 else None
 
-    async def _read(self, kind: type[_Answer], name: bytes, *arguments: bytes) -> _Answer:
+    async def _read[Answer](self, kind: type[Answer], name: bytes, *arguments: bytes) -> Answer:
         """The reply to a command on the key."""
         return _converted(await self._ask(name, arguments, writes=False), kind)
 
-    async def _find(self, kind: type[_Answer], name: bytes, *arguments: bytes) -> _Answer | None:
+    async def _find[Answer](self, kind: type[Answer], name: bytes, *arguments: bytes) -> Answer | None:
         """The reply to a read that may answer null; None in that case."""
         reply = await self._ask(name, arguments, writes=False)
         return None if reply is None else _converted(reply, kind)
 
-    async def _write(self, kind: type[_Answer], name: bytes, *arguments: bytes) -> _Answer:
+    async def _write[Answer](self, kind: type[Answer], name: bytes, *arguments: bytes) -> Answer:
         reply = await self._ask(name, arguments, writes=True)
         try:
             return _converted(reply, kind)
@@ -392,7 +390,7 @@ _PAIRS: Final = list[tuple[bytes, float]]
 _REVERSE: Final = {False: (), True: (b"REV",)}
 
 
-def _converted(reply: object, kind: type[_Answer]) -> _Answer:
+def _converted[Answer](reply: object, kind: type[Answer]) -> Answer:
     """Convert a reply to the type that its command returns.
 
     Raises:

@@ -6,13 +6,10 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from sadik.client.shared_loop import NOT_OPEN, SharedLoop
 from sadik.errors import InvalidRequest
-
-_Result = TypeVar("_Result")
-_Arguments = ParamSpec("_Arguments")
 
 
 class Waiting:
@@ -23,13 +20,13 @@ class Waiting:
         self._thread = thread
 
 
-def waits(
-    call: Callable[Concatenate[Any, _Arguments], Coroutine[Any, Any, _Result]],
-) -> Callable[Concatenate[Any, _Arguments], _Result]:
+def waits[**Arguments, Result](
+    call: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Any, Arguments], Result]:
     """Turn a coroutine method into a blocking method of its wrapper."""
 
     @wraps(call)
-    def wait(waiting: Waiting, /, *arguments: _Arguments.args, **named: _Arguments.kwargs) -> _Result:
+    def wait(waiting: Waiting, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Result:
         return waiting._thread.run(call(waiting._wrapped, *arguments, **named))
 
     return wait
@@ -68,13 +65,13 @@ class LoopThread:
         loop.shut_down()
         thread.join()
 
-    def run(self, work: Coroutine[Any, Any, _Result]) -> _Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run ``work`` to its end, and return its result."""
         if (loop := self._loop) is None or self._process != os.getpid():
             work.close()
             self._check_process()
             raise InvalidRequest(NOT_OPEN)
-        result: _Result = loop.calls.run(work)
+        result: Result = loop.calls.run(work)
         return result
 
     def _check_process(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -17,12 +17,8 @@ from sadik.comms.peers import Peers
 from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId
 
-Request = TypeVar("Request")
-Reply = TypeVar("Reply")
-_Value = TypeVar("_Value")
 
-
-class Endpoint(Generic[Request, Reply]):
+class Endpoint[Request, Reply]:
     """Makes and answers the calls of one kind.
 
     A message of type ``NoneType`` has an empty payload, one of type ``bytes`` is sent as it is, and any other
@@ -125,12 +121,12 @@ class Endpoint(Generic[Request, Reply]):
         return task
 
 
-def replies_in(outcomes: Mapping[NodeId, Reply | SadikError]) -> dict[NodeId, Reply]:
+def replies_in[Reply](outcomes: Mapping[NodeId, Reply | SadikError]) -> dict[NodeId, Reply]:
     """The replies, without the nodes that have failed."""
     return {node: outcome for node, outcome in outcomes.items() if not isinstance(outcome, SadikError)}
 
 
-def all_replies(
+def all_replies[Reply](
     outcomes: Mapping[NodeId, Reply | SadikError],
     explain: Callable[[NodeId, SadikError], SadikError] | None = None,
 ) -> dict[NodeId, Reply]:
@@ -157,7 +153,7 @@ async def _bytes_later(value: Awaitable[object]) -> bytes:
     return _bytes_of(await value)
 
 
-def _value_of(payload: bytes, kind: type[_Value]) -> _Value:
+def _value_of[Value](payload: bytes, kind: type[Value]) -> Value:
     if kind is bytes:
-        return cast(_Value, payload)
+        return cast(Value, payload)
     return None if kind is type(None) else decoded(payload, kind)

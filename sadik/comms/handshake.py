@@ -22,7 +22,7 @@ Before the WELCOME, a node reads only one frame of at most ``GREETING_BYTES_MAX`
 from __future__ import annotations
 
 from hmac import compare_digest
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -252,15 +252,13 @@ def _shared_key(keys: Keys, transcript: bytes, *proofs: bytes) -> Keys | Refuse:
     return Refuse(NOT_ADMITTED, "the two nodes do not have the same secret") if keys else ()
 
 
-_Message = TypeVar("_Message")
-
 _CHALLENGE: Final = msgspec.msgpack.Decoder(Challenge)
 _HELLO: Final = msgspec.msgpack.Decoder(Hello)
 _WELCOME: Final = msgspec.msgpack.Decoder(Welcome)
 _REFUSE: Final = msgspec.msgpack.Decoder(Refuse)
 
 
-def _decode(frame: Frame, decoder: msgspec.msgpack.Decoder[_Message]) -> _Message:
+def _decode[Message](frame: Frame, decoder: msgspec.msgpack.Decoder[Message]) -> Message:
     try:
         return decoder.decode(frame.payload)
     except DECODE_ERRORS as error:

@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Generic
+from typing import Final
 
-from sadik.comms.endpoint import Endpoint, Reply, Request
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import woken
 from sadik.errors import InvalidRequest
@@ -39,7 +39,7 @@ class _LinkState:
     retry: asyncio.TimerHandle | None = None
 
 
-class StandingRequest(Generic[Request, Reply]):
+class StandingRequest[Request, Reply]:
     """Keeps every connected node informed of the current request, with at most one call per link in flight.
 
     Create it before there are any links, and after the watchers that must learn of a link first.

@@ -6,13 +6,12 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
-_Result = TypeVar("_Result")
 _POLL_INTERVAL_S: Final = 0.002
 
 
-def settle(future: asyncio.Future[_Result], outcome: _Result | Exception) -> None:
+def settle[Result](future: asyncio.Future[Result], outcome: Result | Exception) -> None:
     """Give a future its result or its error, unless its task was cancelled."""
     if future.done():
         return
@@ -22,13 +21,13 @@ def settle(future: asyncio.Future[_Result], outcome: _Result | Exception) -> Non
         future.set_result(outcome)
 
 
-async def result_of(start: Callable[[Callable[[_Result | Exception], None]], object]) -> _Result:
+async def result_of[Result](start: Callable[[Callable[[Result | Exception], None]], object]) -> Result:
     """Call ``start`` with a callback, and return what the callback gets, now or later.
 
     Raises:
         Exception: The callback was called with this exception.
     """
-    result: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+    result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
     start(partial(settle, result))
     try:
         return await result

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-_Arguments = ParamSpec("_Arguments")
 
 
-class Listeners(Generic[_Arguments]):
+class Listeners[**Arguments]:
     """The subscribers of one event. A call notifies them in the order in which they subscribed."""
 
     def __init__(self) -> None:
-        self._listeners: list[Callable[_Arguments, object]] = []
+        self._listeners: list[Callable[Arguments, object]] = []
 
-    def subscribe(self, listener: Callable[_Arguments, object]) -> None:
+    def subscribe(self, listener: Callable[Arguments, object]) -> None:
         self._listeners.append(listener)
 
-    def __call__(self, *args: _Arguments.args, **kwargs: _Arguments.kwargs) -> None:
+    def __call__(self, *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
         for listener in self._listeners:
             listener(*args, **kwargs)

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
-class OnDemand(dict[Key, Value]):
+class OnDemand[Key, Value](dict[Key, Value]):
     """A ``defaultdict`` whose factory is passed the key. A hit runs no Python code."""
 
     def __init__(self, make: Callable[[Key], Value]) -> None:

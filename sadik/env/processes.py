@@ -16,15 +16,12 @@ from contextlib import contextmanager, suppress
 from multiprocessing import get_context, resource_tracker
 from multiprocessing.connection import Connection, wait
 from tempfile import NamedTemporaryFile
-from typing import Any, Final, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from sadik.env.temporary import temporary_root
 
 _SAFE_PATH: Final = "PYTHONSAFEPATH"
 """The environment variable with the effect of Python's option ``-P``."""
-
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class ProcessPool(ProcessPoolExecutor):
@@ -41,22 +38,22 @@ class ProcessPool(ProcessPoolExecutor):
         with _child_environment():
             super().__init__(jobs, get_context("spawn"), initializer, arguments)
 
-    def submit(
-        self, function: Callable[_Arguments, _Result], /, *args: _Arguments.args, **kwargs: _Arguments.kwargs
-    ) -> Future[_Result]:
+    def submit[**Arguments, Result](
+        self, function: Callable[Arguments, Result], /, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Future[Result]:
         """Run a function in one of the processes; the first call starts them all."""
         with _child_environment():
             return super().submit(function, *args, **kwargs)
 
 
-class Worker(Generic[_Result]):
+class Worker[Result]:
     """A process that runs one call at a time. Unlike in a pool, its death affects only that call.
 
     Args:
         cpu_limit_s: The CPU time after which a call kills the process; 0 for no limit.
     """
 
-    def __init__(self, function: Callable[[Any], _Result], cpu_limit_s: float) -> None:
+    def __init__(self, function: Callable[[Any], Result], cpu_limit_s: float) -> None:
         self.calls, self._cpu_limit_s = 0, cpu_limit_s
         self._stack = NamedTemporaryFile("r", prefix="sadik-stack-", dir=temporary_root())  # noqa: SIM115
         context = get_context("spawn")
@@ -75,10 +72,10 @@ class Worker(Generic[_Result]):
         with suppress(ConnectionError):
             self._pipe.send(argument)
 
-    def result(self) -> _Result | Exception:
+    def result(self) -> Result | Exception:
         """Wait for the call's result or exception. A dead process gives a ``ChildProcessError``."""
         with suppress(EOFError, OSError):
-            return cast("_Result | Exception", self._pipe.recv())
+            return cast("Result | Exception", self._pipe.recv())
         self._process.join()
         code = self._process.exitcode or 0
         if code == -signal.SIGPROF:
@@ -94,9 +91,9 @@ class Worker(Generic[_Result]):
         self._stack.close()
 
 
-def first_finished(workers: Iterable[Worker[_Result]]) -> Worker[_Result]:
+def first_finished[Result](workers: Iterable[Worker[Result]]) -> Worker[Result]:
     """Wait until one of the workers has a result or is dead."""
-    by_pipe: dict[Any, Worker[_Result]] = {worker._pipe: worker for worker in workers}
+    by_pipe: dict[Any, Worker[Result]] = {worker._pipe: worker for worker in workers}
     return by_pipe[wait(by_pipe)[0]]
 
 

@@ -10,12 +10,8 @@ reference to an error raises a copy of it to its caller.
 
 from __future__ import annotations
 
-from typing import TypeVar
 
-_Error = TypeVar("_Error", bound=BaseException)
-
-
-def drop_traceback(error: _Error) -> _Error:
+def drop_traceback[Error: BaseException](error: Error) -> Error:
     """Remove the tracebacks of a handled error and of its causes, and return the error."""
     error.__traceback__ = None
     for cause in (error.__cause__, error.__context__):
@@ -24,7 +20,7 @@ def drop_traceback(error: _Error) -> _Error:
     return error
 
 
-def copy_error(error: _Error) -> _Error:
+def copy_error[Error: BaseException](error: Error) -> Error:
     """Return an error with the same class and fields, to raise in place of one that is still referenced."""
     # ``copy.copy`` would call the constructor with ``args``, which lack some of its arguments.
     copy = type(error).__new__(type(error), *error.args)

@@ -105,7 +105,7 @@ def partition_ends(bits: int) -> npt.NDArray[np.uint64]:
     # bits: the ends of small partitions become equal.
     shift = np.uint64(64 - bits)
     last = np.uint64(2 ** (64 - bits) - 1)
-    return (np.arange(1 << bits, dtype=np.uint64) << shift) | last
+    return np.asarray((np.arange(1 << bits, dtype=np.uint64) << shift) | last, np.uint64)
 
 
 @dataclass(frozen=True, slots=True)

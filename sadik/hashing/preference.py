@@ -7,7 +7,7 @@ The former holders offer the range to the new ones (Dynamo 4.9).
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -16,7 +16,6 @@ from sadik.hashing.ring import Ring
 from sadik.kernels import ring as kernel
 
 TOKENS: Final = 2**64
-_Value = TypeVar("_Value")
 
 
 class TokenRange(NamedTuple):
@@ -116,7 +115,7 @@ def _holders(ring: Ring, tokens: npt.NDArray[np.uint64], n: int) -> list[tuple[s
     ]
 
 
-def _arcs(ends: npt.NDArray[np.uint64], values: list[_Value]) -> list[tuple[TokenRange, _Value]]:
+def _arcs[Value](ends: npt.NDArray[np.uint64], values: list[Value]) -> list[tuple[TokenRange, Value]]:
     """The ranges that end at ``ends``, with their values. Equal neighbours are joined, also across 0."""
     last = [i for i, value in enumerate(values) if value != values[(i + 1) % len(values)]]
     if not last:

@@ -2,17 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Buffer as Buffer
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
-
-if TYPE_CHECKING:
-    # PEP 688 names this type; Python 3.11 cannot check it at run time, so it exists for the type checker
-    # alone.
-    from typing_extensions import Buffer as _Buffer
-
-    Buffer: TypeAlias = _Buffer
-else:
-    Buffer = object
+from typing import NamedTuple, TypeAlias
 
 Hasher: TypeAlias = Callable[[bytes], bytes]
 """A hash function that replaces the built-in BLAKE3. It must return at least 16 bytes."""

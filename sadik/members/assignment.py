@@ -143,7 +143,8 @@ class AssignmentTable:
         the random part, nodes with equal shares would always meet in the same partitions.
         """
         chance = (self.scores[partition] >> np.uint64(40)).astype(np.int64)
-        return np.where(self.due > 0, ((self.load << 24) + chance) // np.maximum(self.due, 1), _NEVER)
+        fullness = ((self.load << 24) + chance) // np.maximum(self.due, 1)
+        return np.asarray(np.where(self.due > 0, fullness, _NEVER), np.int64)
 
     def prune(self) -> None:
         """Unassign the replicas that violate the bounds of hosts or zones."""

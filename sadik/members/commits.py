@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
@@ -27,8 +27,6 @@ from sadik.members.voting import LayoutVoter, VoteAnswer, VoteRequest, missed
 log = logging.getLogger("sadik.members")
 
 CALL_TIMEOUT_MS = 2000
-
-_Result = TypeVar("_Result")
 
 
 class Commits:
@@ -216,7 +214,7 @@ class Commits:
         return encode(VoteAnswer(self._voter.vote(sender, request.version, request.base)))
 
 
-async def _gather_staggered(calls: Iterable[Coroutine[Any, Any, _Result]]) -> list[_Result]:
+async def _gather_staggered[Result](calls: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
     """Run calls concurrently, and return their results.
 
     Each starts in its own turn of the event loop, because a layout is large and may go to hundreds of nodes.

@@ -228,7 +228,7 @@ def _uneven(layout: Layout, bounds: SpreadBounds) -> list[str]:
     more = f", and {len(off) - 1} other nodes are also unbalanced" if len(off) > 1 else ""
     fair = fair_shares(layout.nodes, layout.partitions, bounds, held)
     why = "replicas must be on distinct nodes, hosts and zones"
-    if any(map(is_off, held, fair)):
+    if any(map(is_off, held, fair, strict=False)):
         why = (
             f"the placement {layout.placement} is inherently uneven"
             if rough

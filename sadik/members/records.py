@@ -6,7 +6,7 @@ Every node writes its own record. A merge keeps each node's record with the high
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -26,10 +26,7 @@ class NodeRecord(Protocol):
     def node(self) -> NodeId: ...
 
 
-Record = TypeVar("Record", bound=NodeRecord)
-
-
-class NodeRecordTable(Generic[Record]):
+class NodeRecordTable[Record: NodeRecord]:
     """A table that keeps the greatest record of each node. A subclass adds ``name`` and ``merge``.
 
     Args:

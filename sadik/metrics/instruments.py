@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from sadik.metrics.children import CounterChild as CounterChild
 from sadik.metrics.children import GaugeChild as GaugeChild
@@ -36,10 +36,7 @@ COUNTS: Final = tuple(float(1 << power) for power in range(13))
 """Upper bounds for numbers of things in a batch: 1 to 4096, each twice the last."""
 
 
-Child = TypeVar("Child", bound=CounterChild | GaugeChild | HistogramChild)
-
-
-class Instrument(Generic[Child]):
+class Instrument[Child: CounterChild | GaugeChild | HistogramChild]:
     """A metric with its name, help text and labels. It has a child for each combination of label values."""
 
     def __init__(self, name: str, help_text: str, labels: Sequence[str], make: Callable[[], Child]) -> None:

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sadik.env.awaiting import end, result_of
 from sadik.env.backoff import Backoff
@@ -25,7 +25,6 @@ from sadik.storage.cold_reads import WAITS_MAX, ColdRead, ColdReads
 
 log = logging.getLogger("sadik.background")
 
-_Result = TypeVar("_Result")
 
 _RETRY_WAITS: Final = Backoff(1000, 60_000)
 """The wait before a failed job is retried: one second at first, and at most a minute."""
@@ -192,14 +191,14 @@ class BackgroundRunner:
         await wait_all(worker.stop() for worker in reversed(self._workers))
 
 
-async def computed(compute: Callable[[Work, Done], None], work: Callable[[], _Result]) -> _Result:
+async def computed[Result](compute: Callable[[Work, Done], None], work: Callable[[], Result]) -> Result:
     """Run work off the event loop with ``Worker.compute``, and return its result or raise its OSError."""
-    results: list[_Result] = []
+    results: list[Result] = []
     await result_of(partial(compute, lambda: results.append(work())))
     return results[0]
 
 
-async def wait_all(work: Iterable[Awaitable[_Result]]) -> list[_Result]:
+async def wait_all[Result](work: Iterable[Awaitable[Result]]) -> list[Result]:
     """Return the results of concurrent work. The first error is raised once all have ended."""
     results = []
     for outcome in await asyncio.gather(*work, return_exceptions=True):
@@ -209,7 +208,7 @@ async def wait_all(work: Iterable[Awaitable[_Result]]) -> list[_Result]:
     return results
 
 
-async def read_cached(cold_reads: ColdReads, read: Callable[[], _Result]) -> _Result:
+async def read_cached[Result](cold_reads: ColdReads, read: Callable[[], Result]) -> Result:
     """Repeat a read until its data is in the page cache. No other task runs between that and the return.
 
     After ``WAITS_MAX`` attempts, it reads once more and blocks the event loop if the data is still cold.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from sadik.comms.links import Links
 from sadik.comms.streams import StreamLinks
@@ -23,7 +22,6 @@ from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS, EngineSetup, opener_of
 
 EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
-_Links = TypeVar("_Links", bound=StreamLinks)
 
 _HINT_TABLES = 65_536
 """The default number of index tables of the hint engine (``open_hint_engine``)."""
@@ -105,9 +103,9 @@ class Environment:
             return self.make_links(config, identity)
         return self.stream_links(StreamLinks, config, identity, 2 * config.limits.set_bytes_max)
 
-    def stream_links(
-        self, kind: type[_Links], config: NodeConfig, identity: Identity, data_bytes_max: int = 0
-    ) -> _Links:
+    def stream_links[LinksT: StreamLinks](
+        self, kind: type[LinksT], config: NodeConfig, identity: Identity, data_bytes_max: int = 0
+    ) -> LinksT:
         """Create links to other nodes over the transports of their addresses."""
         return kind(
             config.peer,

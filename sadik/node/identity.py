@@ -17,7 +17,6 @@ import logging
 import re
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from typing import TypeVar
 
 import msgspec
 
@@ -40,7 +39,6 @@ from sadik.storage.segment_file import replace_file
 
 log = logging.getLogger("sadik.birth")
 
-_Record = TypeVar("_Record")
 
 FORMAT = 1
 CLUSTER_PREFIX = b"cluster:"
@@ -427,7 +425,7 @@ def check_absence(away_ms: int, horizon_ms: int, directory: str) -> None:
         )
 
 
-def read_versioned(files: Files, path: str, kind: type[_Record], format_max: int) -> _Record:
+def read_versioned[Record](files: Files, path: str, kind: type[Record], format_max: int) -> Record:
     """Read a JSON file with a field ``format``. Raises WrongFormat for a newer one, or a decoding error."""
     with closing(files.open(path)) as file:
         data = file.read_at(file.size(), 0)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from sadik.kernels import rdb as kernel
 from sadik.rdb.format import INT64
@@ -18,14 +18,13 @@ ITEM_BYTES: Final = 48
 _BLOCK_BYTES: Final = 1 << 18
 _ENDS_EARLY: Final = "the data ends too early"
 
-T = TypeVar("T")
-Reading = Generator[None, None, T]
+type Reading[T] = Generator[None, None, T]
 """A read in steps. It yields after each ``STEP`` of elements, so a server can serve other clients."""
 Unpack = Callable[[bytes, int], list[bytes]]
 """Unpacks at most a given number of items of a packed string. Raises ``ValueError`` if it is damaged."""
 
 
-def finished(reading: Reading[T]) -> T:
+def finished[T](reading: Reading[T]) -> T:
     """Run a stepwise read to its end, and return its result."""
     try:
         while True:

@@ -6,7 +6,7 @@ import math
 import string
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from sadik.kernels import rdb as kernel
 from sadik.rdb import format
@@ -20,19 +20,18 @@ _SPECIAL_SCORES: Final = {253: b"nan", 254: b"inf", 255: b"-inf"}
 _PLAIN_NODE: Final = 1
 _PACKED_NODE: Final = 2
 
-T = TypeVar("T")
 ValueReader = Callable[[RdbSource], Reading[RdbValue | None]]
 """A function that reads one value. It returns None for a skipped type, and notes it in ``omitted``."""
 
 
-def _add(source: RdbSource, elements: dict[bytes, T], pairs: list[tuple[bytes, T]]) -> None:
+def _add[T](source: RdbSource, elements: dict[bytes, T], pairs: list[tuple[bytes, T]]) -> None:
     count = len(elements) + len(pairs)
     elements.update(pairs)
     if len(elements) < count:
         raise source.error("a collection has a duplicate element")
 
 
-def _read_pairs(source: RdbSource, read: Callable[[], T]) -> Reading[dict[bytes, T]]:
+def _read_pairs[T](source: RdbSource, read: Callable[[], T]) -> Reading[dict[bytes, T]]:
     """Read a count and as many names. ``read`` reads the value behind each name."""
     elements: dict[bytes, T] = {}
     for step in source.steps():
@@ -41,7 +40,7 @@ def _read_pairs(source: RdbSource, read: Callable[[], T]) -> Reading[dict[bytes,
     return elements
 
 
-def _parse_pairs(
+def _parse_pairs[T](
     source: RdbSource, names: list[bytes], texts: list[bytes], parse: Callable[[bytes], T]
 ) -> Reading[dict[bytes, T]]:
     elements: dict[bytes, T] = {}

@@ -102,7 +102,7 @@ def _expiring_hash_parts(kind: int, value: RdbHash) -> Iterator[bytes]:
 
     if kind == format.EXPIRING_HASH:
         yield INT64.pack(earliest)
-    yield from _counted(len(value.fields), map(encode, value.fields, value.fields.values()))
+    yield from _counted(len(value.fields), map(encode, value.fields, value.fields.values(), strict=True))
 
 
 def payload_parts(

@@ -21,7 +21,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from itertools import count, product
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 import msgspec
 import numpy as np
@@ -52,8 +52,6 @@ from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.runtime.stream import SimulatedStream
 from sadik.sim.shape import Shape, shipped
 from sadik.sim.work import Costs, Processor
-
-T = TypeVar("T")
 
 Links = Latency | Sequence[Sequence[Latency]]
 """One-way latencies: one distribution for all links, or a matrix by the sites of sender and receiver."""
@@ -94,7 +92,7 @@ def steady(**fields: Any) -> Shape:
     return replace(shipped(), **{"partitions": 64, "slots": True, "small_limits": False, **fields})
 
 
-def measure(
+def measure[T](
     story: Callable[[Testbed], Coroutine[Any, Any, T]],
     shape: Shape,
     *,
@@ -297,7 +295,7 @@ class Testbed:
         """Let virtual time pass."""
         await asyncio.sleep(seconds)
 
-    async def together(self, *works: Awaitable[T]) -> list[T]:
+    async def together[T](self, *works: Awaitable[T]) -> list[T]:
         """Await several things concurrently, and return their results."""
         return list(await asyncio.gather(*works))
 
@@ -376,7 +374,7 @@ class Testbed:
             journal=journal,
         )
 
-    def at_site(self, site: int, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+    def at_site[T](self, site: int, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
         """Begin work on the machine of a site's clients. Its connections have the latencies of that site."""
         return self._loop.spawn(Process(f"clients of site {site}", _CLIENTS_HOST % site), work)
 

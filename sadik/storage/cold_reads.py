@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache, ProbeProblem
 from sadik.env.worker import Done, Work
@@ -22,8 +22,6 @@ from sadik.kernels.buffers import Buffer
 
 _logger = logging.getLogger("sadik.storage")
 
-_Result = TypeVar("_Result")
-_Message = TypeVar("_Message")
 
 WAITS_MAX: Final = 16
 """A request blocks after this many fetches, so it finishes even if the cache keeps no page."""
@@ -209,7 +207,7 @@ class ColdReads:
             return cold.with_traceback(None)
         return None
 
-    def attempt(self, read: Callable[[], _Result], defers: bool = True) -> _Result:
+    def attempt[Result](self, read: Callable[[], Result], defers: bool = True) -> Result:
         """Call a function with ``defers`` set. It must be safe to repeat after ``ColdRead``."""
         before, self.defers = self.defers, defers
         try:
@@ -225,7 +223,7 @@ class ColdReads:
         finally:
             self._is_in_step = False
 
-    def in_step(self, read: Callable[[], _Result]) -> _Result:
+    def in_step[Result](self, read: Callable[[], Result]) -> Result:
         """``attempt`` inside ``run_step``, and a blocking read elsewhere."""
         return self.attempt(read, self._is_in_step)
 
@@ -242,8 +240,8 @@ class ColdReads:
         self._queue.append((cold.with_traceback(None), done))
         self._fetch_queued()
 
-    def defer_messages(
-        self, cold: ColdRead, messages: Sequence[_Message], serve: Callable[[list[_Message]], None]
+    def defer_messages[Message](
+        self, cold: ColdRead, messages: Sequence[Message], serve: Callable[[list[Message]], None]
     ) -> None:
         """Retry read-only messages of other nodes one by one, so that only those with cold records wait.
 

@@ -149,7 +149,7 @@ class Compactor:
         self.bytes_moved = 0
         self.segments_deleted = 0
 
-    def next_job(self, busy: set[int]) -> Generator[int, None, None] | None:
+    def next_job(self, busy: set[int]) -> Generator[int] | None:
         """The next compaction job, or None if no job pays off.
 
         ``busy`` has the handles of the segments that are still being written or sealed.
@@ -280,9 +280,7 @@ class Compactor:
             count += 1
         return [candidate for _, _, candidate in pile[:count]]
 
-    def _run(
-        self, victims: list[Segment], survey: Survey, removals: Removals | None
-    ) -> Generator[int, None, None]:
+    def _run(self, victims: list[Segment], survey: Survey, removals: Removals | None) -> Generator[int]:
         log = self._log
         if removals is not None:
             yield from removals.compare()
@@ -330,9 +328,7 @@ class Compactor:
             self._delete(victim, sync_round)
             yield _DELETION_BYTES
 
-    def _copy(
-        self, victim: Segment, target: CopyTarget, is_needed: NeededRemovals
-    ) -> Generator[int, None, None]:
+    def _copy(self, victim: Segment, target: CopyTarget, is_needed: NeededRemovals) -> Generator[int]:
         log = self._log
         file = log.files.open(victim.path)
         try:
@@ -401,7 +397,7 @@ class Compactor:
             )
         victim.damaged = True
 
-    def _wait_for_sync(self) -> Generator[int, None, None]:
+    def _wait_for_sync(self) -> Generator[int]:
         """Wait for the end of a new sync round that also syncs the directory."""
         wanted = self._log.next_round()
         self._log.directory_changed = True

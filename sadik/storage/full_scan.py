@@ -128,7 +128,7 @@ class LogScan:
         is_attached = self._log.segments.get(source.handle) is source
         return self._log.index.count_unscanned(source.handle) if is_attached else 0
 
-    def _read_segment(self, source: Segment) -> Generator[list[bytes], None, None]:
+    def _read_segment(self, source: Segment) -> Generator[list[bytes]]:
         log, offset, end = self._log, DATA_START, self._log.end_of(source)
         while offset < end and self._unscanned_in(source):
             if not source.residency.read_ahead(offset, end):

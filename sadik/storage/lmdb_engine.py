@@ -217,6 +217,6 @@ def _import_lmdb() -> ModuleType:
         import lmdb
     except ImportError as error:
         raise StorageError(
-            "the lmdb engine requires the lmdb package: pip install 'lmdb>=2.1.1,!=2.2.0,!=2.2.1'"
+            "the lmdb engine requires the lmdb package: pip install 'lmdb>=3.1.0'"
         ) from error
     return lmdb

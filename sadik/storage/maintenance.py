@@ -49,7 +49,7 @@ class Maintenance:
 
     def __init__(self, log: Log, *, segment_bytes_max: int, tails: list[Tail]) -> None:
         self._log = log
-        self._job: Generator[int, None, None] | None = None
+        self._job: Generator[int] | None = None
         self._segment_bytes_max = segment_bytes_max
         self._tails_retry_round = 0
         self.compactor = Compactor(log, segment_bytes_max=segment_bytes_max)
@@ -128,7 +128,7 @@ class Maintenance:
             self._job.close()
             self._job = None
 
-    def _next_job(self) -> Generator[int, None, None] | None:
+    def _next_job(self) -> Generator[int] | None:
         if self.tails:
             if self._log.finished_rounds >= self._tails_retry_round:
                 return self.copy_tails()
@@ -156,7 +156,7 @@ class Maintenance:
             and not candidate.damaged
         )
 
-    def _sweep(self) -> Generator[int, None, None]:
+    def _sweep(self) -> Generator[int]:
         """Drop the keys of retired spaces from the index, some milliseconds at a time."""
         now = self._log.clock.monotonic_ns
         for _ in range(_SWEEP_STEPS_MAX):
@@ -166,7 +166,7 @@ class Maintenance:
                     return
             yield WHOLE_STEP
 
-    def copy_tails(self) -> Generator[int, None, None]:
+    def copy_tails(self) -> Generator[int]:
         """Copy the unproven tails into new segments, because they may be only in the page cache.
 
         On a full disk the job ends, and is tried again after a sync round.

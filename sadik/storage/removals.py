@@ -53,7 +53,7 @@ class Removals:
         # The newest removal of a key makes its older ones needless.
         return location.seq == entry.seq and bool(location.flags & segment.FLAG_UNREADABLE)
 
-    def compare(self) -> Generator[int, None, None]:
+    def compare(self) -> Generator[int]:
         """Compare the removals with all segments, and yield the bytes read. Unreadable data ends the job."""
         log = self._log
         handles = {victim.handle: self._attach() for victim in self._victims}

@@ -139,7 +139,7 @@ def _pieces(file: File, length: int) -> Iterator[bytes]:
         yield piece
 
 
-def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
+def write_snapshot(log: Log, source: Segment) -> Generator[int]:
     """Write the snapshot of a sealed segment. Each step yields its bytes, or 0 while it waits for a sync.
 
     A damaged segment gets no snapshot, so that each open finds the damage again.

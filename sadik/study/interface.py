@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from html import escape
 from math import isfinite
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 
@@ -26,8 +26,6 @@ Random = np.random.Generator
 """The random generator of studies. Make one with ``random_of``, so that it has a seed."""
 ENDS: Final = ("_low", "_high", "_samples")
 """The suffixes of the columns that an ``Estimate`` adds to a table."""
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,9 +198,9 @@ class Options:
     trace: str = ""
     sample: float = 1.0
 
-    def repeat(
-        self, function: Callable[[str, _Item], _Result], points: Iterable[_Item]
-    ) -> list[list[_Result]]:
+    def repeat[Item, Result](
+        self, function: Callable[[str, Item], Result], points: Iterable[Item]
+    ) -> list[list[Result]]:
         """Call ``function(seed, point)`` for each point and repetition. Returns a list for each point.
 
         Each repetition has its own seed, and all points share these seeds.
@@ -220,7 +218,7 @@ class Options:
         """The number of trials: ``usual`` times the effort, and at least 1."""
         return max(1, round(usual * self.effort))
 
-    def map(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+    def map[Item, Result](self, function: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """Call ``function`` on each item in ``jobs`` processes, and return the results in order.
 
         Put long items first, so that all processes stay busy.
@@ -259,12 +257,12 @@ def _run_pickled(call: bytes) -> bytes:
     return pickled(function(item))
 
 
-def _run_repetition(item: tuple[Callable[[str, _Item], _Result], str, _Item]) -> _Result:
+def _run_repetition[Item, Result](item: tuple[Callable[[str, Item], Result], str, Item]) -> Result:
     function, seed, point = item
     return function(seed, point)
 
 
-def _run_and_record(step: tuple[Callable[[_Item], _Result], _Item, str]) -> _Result:
+def _run_and_record[Item, Result](step: tuple[Callable[[Item], Result], Item, str]) -> Result:
     """Run one item, and write a run file for each of its clusters."""
     from sadik.sim.records.recording import encode_run
     from sadik.sim.testbed import recording

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import cache
 from math import atan, cos, exp, log, pi, sin, sqrt
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -21,8 +21,6 @@ ABOVE_MIN: Final = 10
 _NORMAL_QUANTILE: Final = 1.959964
 _EVENTS_MIN: Final = 20
 """With fewer events than this, their variance between repetitions is unreliable."""
-
-_Run = TypeVar("_Run")
 
 
 class Estimate(NamedTuple):
@@ -122,15 +120,15 @@ def has_quantile(samples: int, chance: float) -> bool:
     return samples * min(chance, 1 - chance) >= ABOVE_MIN - 1e-6
 
 
-def difference_of(
-    figure: Callable[[Sequence[_Run]], Estimate], runs: Sequence[_Run], base: Sequence[_Run]
+def difference_of[Run](
+    figure: Callable[[Sequence[Run]], Estimate], runs: Sequence[Run], base: Sequence[Run]
 ) -> Estimate:
     """Estimate ``figure(runs) - figure(base)``. Repetitions with the same index must share a seed."""
     return _jackknife(figure, runs, base, lambda value, other: value - other)
 
 
-def factor_of(
-    figure: Callable[[Sequence[_Run]], Estimate], runs: Sequence[_Run], base: Sequence[_Run]
+def factor_of[Run](
+    figure: Callable[[Sequence[Run]], Estimate], runs: Sequence[Run], base: Sequence[Run]
 ) -> Estimate:
     """Estimate ``figure(runs) / figure(base)``. The value is None unless both are above 0."""
     found = _jackknife(
@@ -140,10 +138,10 @@ def factor_of(
     return Estimate(value, low, high, found.samples)
 
 
-def _jackknife(
-    figure: Callable[[Sequence[_Run]], Estimate],
-    runs: Sequence[_Run],
-    base: Sequence[_Run],
+def _jackknife[Run](
+    figure: Callable[[Sequence[Run]], Estimate],
+    runs: Sequence[Run],
+    base: Sequence[Run],
     contrast: Callable[[float, float], float | None],
 ) -> Estimate:
     """Estimate a contrast between paired repetitions, with a jackknife interval.

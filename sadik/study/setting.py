@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 from sadik import parts
 from sadik.config import VNODES_MAX, SyncMode
@@ -35,8 +35,6 @@ from sadik.study.fault_words import NO_FAULT, PlannedFault, faults_of, strike
 from sadik.study.own import load_file, pickled
 from sadik.study.round_trips import ROUND_TRIP_MS_MAX, SITES_MAX, RoundTrips
 from sadik.study.workloads import CommandTemplate, is_used, workload_of
-
-T = TypeVar("T")
 
 _CLIENT_LINK: Final = Exponential(0.25)
 _WAIT_AFTER_FILL_S: Final = 1.0
@@ -363,7 +361,7 @@ async def _change_nodes(bed: Testbed, setting: Setting) -> None:
         raise InvalidRequest(f"simulated layout change ({change}) failed: {error}") from None
 
 
-def on_cluster(setting: Setting, scenario: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
+def on_cluster[T](setting: Setting, scenario: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
     """Run ``scenario`` on a new cluster with the nodes, links and quorums of a setting."""
 
     async def whole(bed: Testbed) -> T:

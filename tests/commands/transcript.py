@@ -126,7 +126,11 @@ def _fits(expected: ast.expr, reply: Any) -> bool:
         case ast.Call(func=ast.Name(id="between"), args=[low, high]):
             return isinstance(reply, int) and ast.literal_eval(low) <= reply <= ast.literal_eval(high)
         case ast.List(elts=items):
-            return isinstance(reply, list) and len(reply) == len(items) and all(map(_fits, items, reply))
+            return (
+                isinstance(reply, list)
+                and len(reply) == len(items)
+                and all(map(_fits, items, reply, strict=False))
+            )
         case ast.Set():
             return isinstance(reply, list) and Counter(reply) == Counter(ast.literal_eval(expected))
         case ast.Dict():

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from multiprocessing import Pipe
 from pathlib import Path
 from types import CodeType
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import Phase, settings
@@ -31,8 +31,6 @@ from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from tests.mutants.mutation import Mutation, are_apart, planted_together
 from tests.mutants.planting import Loaded, listen, probed
-
-T = TypeVar("T")
 
 MEMORY_MAX = 4 << 30
 SLOWER_MAX = 5
@@ -64,7 +62,7 @@ def end_after(cpu_s: float) -> None:
     signal.setitimer(signal.ITIMER_PROF, cpu_s)
 
 
-def forked(work: Callable[[], Iterator[T]]) -> list[T]:
+def forked[T](work: Callable[[], Iterator[T]]) -> list[T]:
     """Run a generator in a fork, and return the items that it yields before it ends or dies."""
     receiver, sender = Pipe(duplex=False)
     # A garbage collection in the fork would copy every page of this process.

@@ -84,7 +84,8 @@ def test_a_mutant_changes_the_shipped_code_and_leaves_nothing_behind(mutant: Mut
         return [
             name
             for name, live, before in namespaces
-            if len(live) != len(before) or not all(map(is_, map(live.get, before), before.values()))
+            if len(live) != len(before)
+            or not all(map(is_, map(live.get, before), before.values(), strict=False))
         ]
 
     with mutant.planted():

@@ -18,7 +18,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from sadik.api.full_node import FullNode
 from sadik.api.resp.server import RespServer
@@ -60,8 +60,6 @@ _STEP_S = 0.005
 _CLIENT_STEP_S = 0.0005
 _CLIENT_STEPS_MAX = 20_000
 _open_hint_engine = partial(open_hint_engine, tables=HINT_TABLES)
-
-T = TypeVar("T")
 
 
 class DelayedWorker(SimWorker):
@@ -599,7 +597,7 @@ class Cluster:
             transaction, NO_OPTIONS, coordinator.batches.deadline_ns(), done
         )
 
-    async def transact(
+    async def transact[T](
         self,
         name: str,
         work: Callable[[Transaction], T],
@@ -695,7 +693,7 @@ class Cluster:
             return error
         return None
 
-    async def _waited(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _waited[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Await ``work`` by polling, so that its last messages have time to arrive."""
         task = self.loop.create_task(work)
         await self.wait_until(task.done, "a transaction")
@@ -984,7 +982,7 @@ def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:
     return partial(setattr, coordinator, "replication_of", replication_of)
 
 
-def shuffled(rng: random.Random, items: Sequence[T]) -> list[T]:
+def shuffled[T](rng: random.Random, items: Sequence[T]) -> list[T]:
     """Return a shuffled copy."""
     result = list(items)
     rng.shuffle(result)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import TypeVar
 
 import pytest
 
@@ -13,7 +12,6 @@ from sadik.env.awaiting import woken
 from sadik.node.throttle import Throttle, ThrottleController
 
 MS = 1_000_000
-T = TypeVar("T")
 
 
 class VirtualTime(selectors.SelectSelector):
@@ -82,7 +80,7 @@ class World:
         return share
 
 
-def run(scenario: Callable[[World], Coroutine[None, None, T]]) -> T:
+def run[T](scenario: Callable[[World], Coroutine[None, None, T]]) -> T:
     """Run a scenario on its own virtual-time loop."""
     virtual_time = VirtualTime()
     loop = asyncio.SelectorEventLoop(virtual_time)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.history import History
@@ -14,10 +14,8 @@ from sadik.sim.runtime.loop import VirtualLoop, run
 from sadik.sim.runtime.outside import true_ms
 from sadik.sim.shape import Shape
 
-T = TypeVar("T")
 
-
-def play(shape: Shape, scenario: Callable[[SimCluster], Awaitable[T]], **options: Any) -> T:
+def play[T](shape: Shape, scenario: Callable[[SimCluster], Awaitable[T]], **options: Any) -> T:
     """Run a scenario on a cluster once all its nodes are serving."""
     disks = formed_disks(shape)
     loop = VirtualLoop(random.Random("machines"))
@@ -41,7 +39,7 @@ def client(cluster: SimCluster, kind: type[SimClient] = SimClient, **named: Any)
     return kind(0, loop, journal, addresses, timeout_s=1.0, **named)
 
 
-async def ask(cluster: SimCluster, sim_client: SimClient, work: Awaitable[T]) -> T:
+async def ask[T](cluster: SimCluster, sim_client: SimClient, work: Awaitable[T]) -> T:
     """Run ``work`` in the client's simulated process, and return its result."""
 
     async def within() -> T:

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from itertools import permutations, product
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -32,7 +32,6 @@ TIMEOUT_S = 600.0
 _CLUSTER_PORT = 7390
 _NEAR_S = 0.00005
 
-T = TypeVar("T")
 Words = Sequence[bytes | str]
 
 
@@ -138,7 +137,7 @@ class Sites:
         response = parse_response(received)
         return Response(response.status, response.read())
 
-    async def counted(self, work: Awaitable[T]) -> tuple[T, float]:
+    async def counted[T](self, work: Awaitable[T]) -> tuple[T, float]:
         """Return the result of ``work``, and the number of round trips that it took."""
         begun_s = self.loop.time()
         result = await work
@@ -151,7 +150,7 @@ class Sites:
         await self.cluster.wait_until(condition, what, TIMEOUT_S)
 
 
-def at_distance(round_trip_ms: float, scenario: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:
+def at_distance[T](round_trip_ms: float, scenario: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:
     """Form a cluster, of three nodes by default, over links with this RTT, and run a scenario on it."""
     loop = VirtualLoop(random.Random(0))
     failures: list[object] = []

@@ -42,7 +42,7 @@ def test_a_node_without_a_replica_reads_its_own_writes_and_shares_a_queue_with_i
 
         for key in KEYS:
             await clients[0]("RPUSH", key, *"abcde")
-        found, round_trips = await sites.counted(asyncio.gather(*map(work, clients, range(3))))
+        found, round_trips = await sites.counted(asyncio.gather(*map(work, clients, range(3), strict=False)))
         jobs = [job for some in found for job in some]
         assert len(jobs) == len(set(jobs)) == 5 * len(KEYS)
         assert round_trips < 2

@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from itertools import dropwhile
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from prometheus_client.parser import text_string_to_metric_families
@@ -47,10 +47,8 @@ HTTP_TIMEOUT_S = 60.0
 UNPRIVILEGED = () if os.geteuid() else ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
 """A wrapper that subjects even root to file permissions."""
 
-Found = TypeVar("Found")
 
-
-def wait_until(
+def wait_until[Found](
     condition: Callable[[], Found], timeout_s: float, what: str, *, every_s: float = 0.05
 ) -> Found:
     """Poll until ``condition`` returns a truthy value, and return that value.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -43,11 +43,10 @@ _CAMPAIGN_RUNS: Final = 100
 _FAILURES_SHOWN: Final = 10
 """The most failing seeds that are reported while the campaign still runs."""
 
-_Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 _RUN_OPTIONS: Final = ("profile", "nodes", "operations", "faults", "engine", "hash")
 
 
-def _run_options(function: _Decorated) -> _Decorated:
+def _run_options[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     """Add the options that define a run together with its seed."""
     for option in (
         click.option(

@@ -311,7 +311,7 @@ def _ask_nodes(address: str, studies: Sequence[Study], shared: dict[str, Any]) -
 def _check_out(path: str) -> None:
     """Check that a report can be written, before the studies run for minutes."""
     if find_spec("matplotlib") is None:
-        raise click.UsageError("--out needs matplotlib for its plots: pip install 'matplotlib>=3.10.7'")
+        raise click.UsageError("--out needs matplotlib for its plots: pip install 'matplotlib>=3.11.2'")
     _check_directory("--out", path)
 
 

@@ -7,7 +7,7 @@ SADIK.WRITE, and a read is a function that stays on this node, so it can return 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 import msgspec
 
@@ -33,8 +33,6 @@ from sadik.node.coordinator.context_operations import decode_siblings
 from sadik.node.coordinator.writes import check_payload, encode_put
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import DEFAULT, RequestOptions
-
-T = TypeVar("T")
 
 
 class ReadOutcome(msgspec.Struct, frozen=True):
@@ -108,7 +106,7 @@ class SiblingValues:
             found.append(Entries(bool(reply[0]), reply[1:]))
         return found
 
-    async def look(
+    async def look[T](
         self,
         bucket: bytes,
         keys: Sequence[bytes],

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from sadik.commands.core.call import Call, run_command
 from sadik.commands.core.command import PUBLISHES, Command, NeedsTask
@@ -46,7 +46,6 @@ _DEFERRED_COMMANDS: Final = frozenset({"echo", "ping", "time", "unwatch", *PUBLI
 """Commands without keys that may run after the other commands of their transaction."""
 _ALIVE_EVERY: Final = 1024
 
-_Item = TypeVar("_Item")
 _WATCHED: Final = "the watched keys and the transaction's keys"
 
 
@@ -82,7 +81,7 @@ def leave(session: Session) -> None:
     session.queue_failed = False
 
 
-def _keeping_alive(server: Services, commands: list[_Item]) -> Iterator[_Item]:
+def _keeping_alive[Item](server: Services, commands: list[Item]) -> Iterator[Item]:
     """Yield the commands of a transaction, and send keep-alives so that no peer suspects this node."""
     for first in range(0, len(commands), _ALIVE_EVERY):
         if first:

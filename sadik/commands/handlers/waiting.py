@@ -18,15 +18,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from sadik.commands.core.session import CommandError, Session
 from sadik.env.clock import Clock
 from sadik.features.collections.wakeups import Watched, Watches
 from sadik.kernels import typed
-
-T = TypeVar("T")
 
 _WOKEN_MAX: Final = 128
 """The most clients of one queue that try their pops at the same time."""
@@ -40,7 +38,7 @@ _MISSES_MAX: Final = 16
 
 
 @dataclass(frozen=True)
-class Pops(Generic[T]):
+class Pops[T]:
     """The extra operations of a blocking command that removes the elements that it returns.
 
     Attributes:
@@ -155,7 +153,7 @@ class BlockedClients:
     def _queue_of(self, watch: Watched) -> _WaitQueue:
         return self._queues.get(watch) or self._queues.setdefault(watch, _WaitQueue(watch))
 
-    async def first(
+    async def first[T](
         self,
         session: Session,
         watched_keys: Sequence[Watched],
@@ -195,7 +193,7 @@ class BlockedClients:
     def _is_watched(self, watch: Watched) -> bool:
         return watch in self._queues and self._queues[watch].watched_ms is not None
 
-    async def _wait(
+    async def _wait[T](
         self,
         session: Session,
         waiter: _BlockedClient,
@@ -276,7 +274,7 @@ def poll_disconnect(session: Session) -> None:
         session.end(is_lost=True)
 
 
-async def first_of(
+async def first_of[T](
     keys: Sequence[bytes], attempt: Callable[[bytes], Awaitable[Sequence[T]]]
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result."""
@@ -286,7 +284,7 @@ async def first_of(
     return None
 
 
-async def _use_turns(
+async def _use_turns[T](
     session: Session,
     waiter: _BlockedClient,
     queues: list[_WaitQueue],

@@ -54,4 +54,4 @@ class NewerKeys:
         while len(timestamps) < len(digests):
             version_sets = self._store.sets(digests[len(timestamps) :], _READ_BYTES)
             timestamps += [versions.timestamp_max(stored) if stored else 0 for stored in version_sets]
-        return sum(map(int.__gt__, timestamps, keys.stamps))
+        return sum(map(int.__gt__, timestamps, keys.stamps, strict=False))

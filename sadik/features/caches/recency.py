@@ -113,7 +113,8 @@ class Recency:
         """The number of recent ticks in which each key was used."""
         self.tick()
         sets, tags = self._sets_and_tags(digests)
-        counts: _Numbers = (self._counts[sets] * (self._slots[sets] & _TAG == tags[:, None])).max(axis=1)
+        matching = self._counts[sets] * (self._slots[sets] & _TAG == tags[:, None])
+        counts: _Numbers = matching.max(axis=1).astype(np.int64)
         return counts
 
     def _sets_and_tags(self, digests: bytes) -> tuple[_Numbers, _Numbers]:

@@ -104,7 +104,7 @@ class LoadStep(Enum):
     DONE = auto()
 
 
-_LoadSteps = Generator[tuple[kernel.CollectionIndex, LoadStep | ColdRead], None, None]
+_LoadSteps = Generator[tuple[kernel.CollectionIndex, LoadStep | ColdRead]]
 
 
 @no_gc

@@ -297,7 +297,7 @@ class Term(DotSource):
         # copy needs a state transfer.
         bases = [self._bases[partition] for partition in self.partitions]
         changed = self.hard_state.changed[self.partitions].tolist()
-        origins = list(map(Origin, self.partitions, bases, changed))
+        origins = list(map(Origin, self.partitions, bases, changed, strict=False))
         follower.session = self._host.sessions.begin(node, partial(self._on_message, follower))
         follower.answered_round = follower.silent_since_ns = 0
         join = Join(self.hard_state.bucket.name, self._sent_round, self.cursor.position, origins)

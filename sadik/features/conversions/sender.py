@@ -462,7 +462,8 @@ def _hash_of(page: PackedScan) -> bytes:
 
 
 def _digests_at(page: PackedScan, index: NDArray[np.int32]) -> bytes:
-    return np.frombuffer(page.digests, f"V{DIGEST_BYTES}")[index].tobytes()
+    digests: NDArray[np.void] = np.frombuffer(page.digests, f"V{DIGEST_BYTES}")
+    return digests[index].tobytes()
 
 
 def _drop(task: asyncio.Task[Any]) -> None:

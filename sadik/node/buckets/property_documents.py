@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -12,8 +12,6 @@ from sadik.errors import InvalidRequest
 from sadik.members.copies import by_site, sites_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.settings import Setting
-
-_Document = TypeVar("_Document")
 
 
 class _Properties(BucketProperties, frozen=True, forbid_unknown_fields=True):
@@ -74,7 +72,7 @@ def properties_document(properties: BucketProperties) -> dict[str, Any]:
     return document
 
 
-def decode_document(body: bytes, kind: type[_Document], error_prefix: str) -> _Document:
+def decode_document[Document](body: bytes, kind: type[Document], error_prefix: str) -> Document:
     """Decode a client's JSON with ``from_json``.
 
     Raises:

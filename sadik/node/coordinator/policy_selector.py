@@ -125,7 +125,7 @@ class PolicySelector:
             has_fallback: The hedge would query a fallback.
         """
         usual_ns = max(near.values(), default=0)
-        delay_ns = max(map(self._delay_ns, near, near.values()), default=0)
+        delay_ns = max(map(self._delay_ns, near, near.values(), strict=True), default=0)
         if has_fallback:
             # A fallback lacks older writes, so a quorum with it may miss acknowledged ones.
             delay_ns = max(delay_ns, usual_ns)

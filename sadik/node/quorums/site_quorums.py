@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -45,8 +45,6 @@ from sadik.node.quorums.selection import (
     reachable,
     sites_of,
 )
-
-_Site = TypeVar("_Site", int, str)
 
 PartitionMask = Mask
 """One element per partition."""
@@ -212,14 +210,14 @@ def nearest_quorums(targets: Targets) -> LocalQuorums:
     return local_quorums(targets, sites_of(targets, coordinators(targets)))
 
 
-def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -> set[_Site]:
+def sites_with_quorum[Site: (int, str)](responding: Sequence[Site], primaries: Sequence[Site]) -> set[Site]:
     """Return the sites in which a subset of a partition's primaries may form a ``local`` quorum.
 
     Args:
         responding, primaries: The site of each primary in the subset, and of each primary of the partition.
     """
 
-    def votes(site: _Site) -> int:
+    def votes(site: Site) -> int:
         # Any responding primary of another site is taken for the witness, so this may overestimate.
         count = responding.count(site)
         has_witness = primaries.count(site) % 2 == 0 and count < len(responding)

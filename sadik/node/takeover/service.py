@@ -32,7 +32,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from sadik.comms.links import Links
 from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, Kind, decoded, encode
@@ -81,8 +81,6 @@ _GRACE_ROUND_TRIPS: Final = 3
 """The round trips that slow links add to ``NodeSituation.grace_ns``."""
 _ABANDON_DIVISOR: Final = 5
 """An unneeded request to an overdue replica is abandoned after this fraction of the peer timeout."""
-
-_Scope = TypeVar("_Scope", bound=Scope)
 
 
 class Takeover:
@@ -159,7 +157,9 @@ class Takeover:
         peers.watch(lambda peer: None, self._on_link_down)
         self._steps.run()
 
-    def _load_scope(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
+    def _load_scope[ScopeT: Scope](
+        self, kind: type[ScopeT], stored: bytes | None, *, is_shared: bool
+    ) -> ScopeT:
         """Restore a scope from its stored epochs. This node starts demoted if the scope has others."""
         with reading("takeover epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingState).epochs

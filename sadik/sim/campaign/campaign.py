@@ -58,7 +58,7 @@ def try_seed(seed: int) -> Verdict:
     return verdict
 
 
-def verdicts(seeds: Iterable[int], jobs: int = 1, cpu_limit_s: float = 0) -> Generator[Verdict, None, None]:
+def verdicts(seeds: Iterable[int], jobs: int = 1, cpu_limit_s: float = 0) -> Generator[Verdict]:
     """Yield the verdicts of the seeds in their order. The arguments are those of ``run_seeds``."""
     return run_seeds(try_seed, seeds, jobs, cpu_limit_s, _crash_verdict)
 

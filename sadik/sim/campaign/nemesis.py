@@ -472,7 +472,9 @@ class Nemesis(Faults):
         """Assign a random home site to each bucket that has one."""
         buckets = [bucket.name for bucket in self._trial.plan.buckets if "home" in bucket.properties]
         homes = {name: {"home": f"z{rng.randrange(self._trial.plan.sites)}"} for name in buckets}
-        return any(await asyncio.gather(*map(self.operator.set_properties, homes, homes.values())))
+        return any(
+            await asyncio.gather(*map(self.operator.set_properties, homes, homes.values(), strict=True))
+        )
 
     async def back_up(self, rng: random.Random) -> bool:
         """Let clients change the keys of the backup made before this episode. A later episode restores it."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, ItemsView, Iterator, KeysView, ValuesView
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.api.full_node import FullNode
 from sadik.ids import NodeId
@@ -24,9 +24,6 @@ UNIT_BYTES: Final = 256
 KEYS_READ, KEYS_WRITTEN = "keys read", "keys written"
 _BY_KERNELS: Final = (KEYS_READ, KEYS_WRITTEN)
 _CALLERS_SHOWN: Final = 4
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 class TurnCounter:
@@ -105,7 +102,7 @@ class TurnCounter:
             )
 
 
-class CountingDict(dict[Key, Value]):
+class CountingDict[Key, Value](dict[Key, Value]):
     """A dictionary that reports its length each time it is iterated."""
 
     def __init__(self, content: dict[Key, Value], touch: Callable[[str, int], None], what: str) -> None:

@@ -10,19 +10,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Generic, TypeVar
 
 from sadik.sim.profiles.run import Result
 from sadik.sim.profiles.run_plan import Plan
 
-T = TypeVar("T")
-_Plan = TypeVar("_Plan")
-_Result = TypeVar("_Result")
-
 _NODES_MIN = 3
 
 
-class Shrinker(ABC, Generic[_Plan, _Result]):
+class Shrinker[PlanT, ResultT](ABC):
     """Shrinks one plan. Each kind of plan has a subclass that names its parts.
 
     Args:
@@ -36,11 +31,11 @@ class Shrinker(ABC, Generic[_Plan, _Result]):
 
     def __init__(
         self,
-        plan: _Plan,
+        plan: PlanT,
         *,
         runs_max: int = 300,
-        run: Callable[[_Plan], _Result],
-        on_run: Callable[[_Plan], None] = lambda plan: None,
+        run: Callable[[PlanT], ResultT],
+        on_run: Callable[[PlanT], None] = lambda plan: None,
     ) -> None:
         self.plan = plan
         self.runs = 0
@@ -51,14 +46,14 @@ class Shrinker(ABC, Generic[_Plan, _Result]):
         self._targets = set(self._broken(self.result))
 
     @abstractmethod
-    def _broken(self, result: _Result) -> list[str]:
+    def _broken(self, result: ResultT) -> list[str]:
         """The invariants that a run has broken."""
 
     @abstractmethod
     def _reduce(self) -> None:
         """Try once to remove each part of the plan."""
 
-    def shrink(self) -> _Plan:
+    def shrink(self) -> PlanT:
         """Return the smallest plan found that fails as the original did. A clean plan stays unchanged."""
         before = None
         while self._targets and before != self.plan and self.runs < self._runs_max:
@@ -66,7 +61,7 @@ class Shrinker(ABC, Generic[_Plan, _Result]):
             self._reduce()
         return self.plan
 
-    def _leave_out(self, parts: Sequence[T], without: Callable[[tuple[T, ...]], _Plan]) -> None:
+    def _leave_out[T](self, parts: Sequence[T], without: Callable[[tuple[T, ...]], PlanT]) -> None:
         left = tuple(parts)
         size = max(1, len(left) // 2)
         while left:
@@ -81,7 +76,7 @@ class Shrinker(ABC, Generic[_Plan, _Result]):
                 break
             size = max(1, size // 2)
 
-    def _fails(self, plan: _Plan) -> bool:
+    def _fails(self, plan: PlanT) -> bool:
         """Run a changed plan, and keep it as the smallest if it still fails. Returns whether it did."""
         if plan == self.plan or self.runs >= self._runs_max:
             return False

@@ -94,8 +94,8 @@ def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, Base
             failed += [(loop.now_s, assertion) for assertion in held if assertion]
         # asyncio clears this flag when the error is retrieved.
         elif getattr(thing, "_log_traceback", False) and id(thing) not in optional:
-            process = process_of(thing) if isinstance(thing, asyncio.Task) else None
-            had_no_chance = thing in awaited or (process is not None and not process.alive)
+            was_killed = isinstance(thing, asyncio.Task) and not process_of(thing).alive
+            had_no_chance = was_killed or thing in awaited
             if not (can_faults_cause(error := thing.exception()) and had_no_chance):
                 failed.append((min(getattr(thing, "ended_s", loop.now_s), loop.now_s), error))
     return sorted(failed, key=lambda failure: failure[0])
@@ -137,7 +137,7 @@ def waiting_tasks(loop: VirtualLoop) -> list[str]:
     for task in asyncio.tasks.all_tasks(loop):
         frames = [frame for frame in _frames(task) if not frame.f_code.co_filename.startswith(_LIBRARIES)]
         if frames:
-            process = process_of(task) or loop.harness
+            process = process_of(task)
             machine = "the story" if process is loop.harness else process.name.rpartition(".")[0]
             calls = (
                 f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})" for frame in frames

@@ -11,7 +11,7 @@ import sys
 import warnings
 from asyncio import all_tasks
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.sim.programs.failures import assertion_in, is_dropping_errors
 from sadik.sim.programs.network import ProgramNetwork, SimulatedSocket
@@ -26,8 +26,6 @@ from sadik.sim.runtime.loop import (
 )
 from sadik.sim.runtime.network import Factory, SimulatedListener
 
-T = TypeVar("T")
-
 _BACKLOG: Final = 100
 _FINAL_TURNS_MAX: Final = 100
 _OPTIONS: Final = {
@@ -41,7 +39,7 @@ def warn_of_no_effect(what: str, reason: str) -> None:
     warnings.warn(f"{what} has no effect in this simulation: {reason}", stacklevel=3)
 
 
-class ProgramTask(SimTask[T]):
+class ProgramTask[T](SimTask[T]):
     """A task that remembers when it ended, and whose error asyncio cannot hide."""
 
     ended_s = float("inf")

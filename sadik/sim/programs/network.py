@@ -11,7 +11,6 @@ import asyncio
 import errno
 import random
 import socket
-import sys
 import warnings
 from collections.abc import Sequence
 from typing import Any, Final
@@ -174,11 +173,10 @@ class ProgramStream(RecordedStream, asyncio.Transport):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        # A server counts its connections, because ``wait_closed`` waits for them from Python 3.12 on.
+        # A server counts its connections, because ``wait_closed`` waits for them.
         self._server: Any = self._network.servers.get(self.local)
-        self._server_arguments = (self,) if sys.version_info >= (3, 13) else ()
         if self._server is not None:
-            self._server._attach(*self._server_arguments)
+            self._server._attach(self)
 
     def __hash__(self) -> int:
         """Unlike the address, the connection's number gives sets the same order in each run."""
@@ -224,7 +222,7 @@ class ProgramStream(RecordedStream, asyncio.Transport):
         super()._report_lost(error)
         if self._loss_reported and self._server is not None:
             server, self._server = self._server, None
-            self._loop.call_soon(server._detach, *self._server_arguments, context=self._context)
+            self._loop.call_soon(server._detach, self, context=self._context)
 
     def _messages_of(self, data: bytes) -> list[Message]:
         first_line = text(data.partition(b"\n")[0].rstrip(b"\r") or data)

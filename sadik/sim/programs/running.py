@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from sadik.arguments import several
 from sadik.errors import InvalidRequest
@@ -31,7 +31,6 @@ from sadik.sim.records.recording import encode_run
 from sadik.sim.runtime.loop import START_S, SimulationError, run
 from sadik.sim.runtime.outside import true_ms
 
-_Result = TypeVar("_Result")
 _Story = Callable[[World], Awaitable[Any]]
 _Labels = tuple[str, ...]
 
@@ -49,8 +48,8 @@ class _Outcome:
     failed_s: float = 0.0
 
 
-def simulate(
-    story: Callable[[World], Awaitable[_Result]],
+def simulate[Result](
+    story: Callable[[World], Awaitable[Result]],
     *,
     seed: int = 1,
     rtt_ms: float = RTT_MS,
@@ -58,7 +57,7 @@ def simulate(
     record: str | os.PathLike[str] | None = None,
     shrink: bool = False,
     only_faults: Iterable[str] | None = None,
-) -> _Result:
+) -> Result:
     """Run ``await story(world)`` in virtual time, and return its result. A seed always gives the same run.
 
     Args:
@@ -95,7 +94,7 @@ def simulate(
     if error is None:
         for what, reason in world._arguments_without_effect():
             warn_of_no_effect(what, reason)
-        return cast("_Result", outcome.result)
+        return cast("Result", outcome.result)
     error.sadik_history = world.history  # type: ignore[attr-defined]
     title = world.history.setup.title
     error.add_note(f"in the simulation of {title} with seed={seed}, after {outcome.failed_s - START_S:.3f} s")

@@ -12,15 +12,13 @@ import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 SECTOR_BYTES: Final = 512
 
 Keep = Literal["none", "all", "prefix", "subset"]
 """The unsynced changes that survive a power cut."""
 KEEPS: Final[tuple[Keep, ...]] = ("none", "all", "prefix", "subset")
-
-_Change = TypeVar("_Change")
 
 
 class Write(NamedTuple):
@@ -208,7 +206,7 @@ class EntryChange(NamedTuple):
             names[self.name] = self.node
 
 
-def _surviving_changes(steps: Sequence[_Change], keep: Keep, rng: random.Random) -> list[_Change]:
+def _surviving_changes[Change](steps: Sequence[Change], keep: Keep, rng: random.Random) -> list[Change]:
     match keep:
         case "none":
             return []

@@ -14,18 +14,16 @@ import contextvars
 import inspect
 import random
 import socket
-import sys
 import threading
 from asyncio import all_tasks
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NoReturn, Protocol
 
 from sadik.sim.runtime.scheduler import PROCESS, START_S, Process, Scheduler, SimulationError, TimerHandle
 
 __all__ = ["PROCESS", "START_S", "Abandoned", "Process", "SimulationError", "VirtualLoop", "in_steps", "run"]
 
-T = TypeVar("T")
 
 _CLEANUPS_MAX: Final = 1000
 
@@ -42,7 +40,7 @@ class Streams(Protocol):
     async def connect(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int) -> Any: ...
 
 
-class SimTask(asyncio.Task[T]):
+class SimTask[T](asyncio.Task[T]):
     """A task that hashes by a serial number, because its address would differ from run to run."""
 
     number = 0
@@ -53,7 +51,7 @@ class SimTask(asyncio.Task[T]):
         return self.number or _assign_number(self)
 
 
-class SimFuture(asyncio.Future[T]):
+class SimFuture[T](asyncio.Future[T]):
     """A future that hashes by a serial number, as ``SimTask`` does."""
 
     number = 0
@@ -101,7 +99,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         context: contextvars.Context | None = None,
         eager_start: bool | None = None,
     ) -> SimTask[Any]:
-        """Create a task. It never starts eagerly, although aiohttp asks for that on Python 3.14."""
+        """Create a task. It never starts eagerly, although aiohttp asks for that."""
         if context is None:
             context = contextvars.copy_context()
         task: SimTask[Any] = self.task_class(coro, loop=self, name=str(name or "task"), context=context)
@@ -111,7 +109,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
     def create_future(self) -> SimFuture[Any]:
         return SimFuture(loop=self)
 
-    def spawn(self, process: Process, work: Coroutine[Any, Any, T], name: str = "main") -> SimTask[T]:
+    def spawn[T](self, process: Process, work: Coroutine[Any, Any, T], name: str = "main") -> SimTask[T]:
         """Run a coroutine as a task of a process."""
         return self.create_task(work, name=name, context=process.context.copy())
 
@@ -210,13 +208,9 @@ def refuse(what: str, advice: str = "only the event loop's own calls run in virt
     raise SimulationError(f"{what} is not possible in a simulation: {advice}")
 
 
-def process_of(task: asyncio.Task[Any]) -> Process | None:
-    """The process of a task. aiohttp makes tasks without the loop on Python 3.12 and 3.13."""
-    if isinstance(task, SimTask):
-        return task.process
-    if sys.version_info >= (3, 12):
-        return task.get_context().get(PROCESS)
-    return None
+def process_of(task: asyncio.Task[Any]) -> Process:
+    loop: VirtualLoop = task.get_loop()  # type: ignore[assignment]
+    return task.get_context().get(PROCESS, loop.harness)
 
 
 def _unwind(work: Any) -> Abandoned:
@@ -270,7 +264,7 @@ def _as_current(loop: VirtualLoop) -> Iterator[None]:
     outer = asyncio._get_running_loop()
     task = None if outer is None else asyncio.current_task()
     if task is not None:
-        # From Python 3.14 on, the current task belongs to the thread and not to the loop.
+        # The current task belongs to the thread and not to the loop.
         asyncio._leave_task(task.get_loop(), task)
     asyncio._set_running_loop(None)
     asyncio.set_event_loop(loop)
@@ -303,7 +297,7 @@ def in_steps(factory: Callable[[], VirtualLoop] = VirtualLoop) -> Iterator[Calla
             loop.close()
 
 
-def run(main: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
+def run[T](main: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
     """Run a coroutine in virtual time, and abandon the tasks that remain."""
     with in_steps(factory) as step:
         result: T = step(main)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from sadik.env.processes import Worker, first_finished
 
@@ -14,21 +14,19 @@ _AHEAD_PER_JOB: Final = 128
 _SEEDS_PER_WORKER: Final = 250
 """A worker is replaced after this many seeds, which frees its caches and any leaked memory."""
 
-_Result = TypeVar("_Result")
-
 
 def _raise(seed: int, error: Exception) -> NoReturn:
     error.add_note(f"in seed {seed}")
     raise error
 
 
-def run_seeds(
-    run: Callable[[int], _Result],
+def run_seeds[Result](
+    run: Callable[[int], Result],
     seeds: Iterable[int],
     jobs: int,
     cpu_limit_s: float = 0,
-    on_error: Callable[[int, Exception], _Result] = _raise,
-) -> Generator[_Result]:
+    on_error: Callable[[int, Exception], Result] = _raise,
+) -> Generator[Result]:
     """Yield the results in the order of the seeds, which may be endless. Closing cancels the rest.
 
     Args:
@@ -39,9 +37,9 @@ def run_seeds(
         yield from map(run, seeds)
         return
     tasks, yielded = enumerate(seeds), 0
-    idle: list[Worker[_Result]] = []
-    busy: dict[Worker[_Result], tuple[int, int]] = {}
-    done: dict[int, tuple[int, _Result | Exception]] = {}
+    idle: list[Worker[Result]] = []
+    busy: dict[Worker[Result], tuple[int, int]] = {}
+    done: dict[int, tuple[int, Result | Exception]] = {}
     try:
         while True:
             while len(busy) < jobs and len(done) < _AHEAD_PER_JOB * jobs and (task := next(tasks, None)):

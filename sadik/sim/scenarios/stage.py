@@ -40,7 +40,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from itertools import product
 from math import exp
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.causality.context import context_key, decode_context
 from sadik.client.connection import Connection, Lost
@@ -64,8 +64,6 @@ from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.scenarios.scenario import Scenario, ScenarioCommand, ScenarioError, cluster_of, milliseconds_of
 from sadik.sim.scenarios.stage_log import StageLog
 from sadik.sim.shape import Shape
-
-T = TypeVar("T")
 
 LATENCY_S: Final = 0.001
 LINGER_S: Final = 0.05
@@ -333,7 +331,7 @@ class Stage:
         self._print_line(f"{name}: {self._reply(client, words[0].upper(), key, reply)}")
         await asyncio.sleep(LINGER_S)
 
-    async def _run_as_client(self, client: _ScenarioClient, work: Coroutine[Any, Any, T]) -> T:
+    async def _run_as_client[T](self, client: _ScenarioClient, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in a client's process, and return its result."""
         task = self._loop.spawn(client.process, work, client.process.name)
         await asyncio.wait([task])

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from enum import StrEnum
 from functools import wraps
 from hashlib import shake_128
-from typing import Any, ClassVar, ParamSpec, cast
+from typing import Any, ClassVar, cast
 
 import pytest
 import uvloop
@@ -29,7 +29,6 @@ from sadik.ids import NodeId
 from sadik.settings import Address
 from sadik.testing.suites.rules import checks
 
-_Arguments = ParamSpec("_Arguments")
 _LISTEN_AND_DIE = """
 import asyncio, os, sys, uvloop
 from sadik.comms.transports import transport_for
@@ -42,11 +41,13 @@ uvloop.run(main(Address.parse_peer(sys.argv[1])))
 """
 
 
-def on_the_loop(test: Callable[_Arguments, Coroutine[Any, Any, None]]) -> Callable[_Arguments, None]:
+def on_the_loop[**Arguments](
+    test: Callable[Arguments, Coroutine[Any, Any, None]],
+) -> Callable[Arguments, None]:
     """Wrap an async test in a synchronous one, so that the suite needs no pytest plugin."""
 
     @wraps(test)
-    def plain(*arguments: _Arguments.args, **named: _Arguments.kwargs) -> None:
+    def plain(*arguments: Arguments.args, **named: Arguments.kwargs) -> None:
         uvloop.run(test(*arguments, **named))
 
     return plain

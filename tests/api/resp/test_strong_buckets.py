@@ -81,7 +81,7 @@ def test_a_pipeline_keeps_its_order():
         async with start(count) as cluster:
             client = cluster.connect(cluster.names[-1])
             client.send(b"".join(command(*words) for words in commands))
-            return list(map(comparable, commands, await client.wait(len(commands))))
+            return list(map(comparable, commands, await client.wait(len(commands)), strict=False))
 
     assert run(replies(strong_cluster, 5)) == run(replies(Cluster, 1))
 

@@ -197,7 +197,7 @@ async def test_concurrent_requests_keep_their_own_quorums_and_timeouts(interface
         nodes.cut("n3")
         began_s = nodes.loop.time()
         for (bucket, quorum, timeout_ms, _), (has_failed, took_s) in zip(
-            cases, await asyncio.gather(*map(timed, clients, requests)), strict=True
+            cases, await asyncio.gather(*map(timed, clients, requests, strict=False)), strict=True
         ):
             assert has_failed == ((quorum or {"all": 3, "two": 2}[bucket]) == 3)
             assert took_s == pytest.approx(has_failed * timeout_ms / 1000, abs=0.11)
@@ -239,7 +239,7 @@ async def test_each_put_of_a_batch_goes_to_the_replica_that_answered_its_get(int
             requests.append(Request(key, context, "new"))
             expected.append(node_hint("n1" if "n1" in primaries else primaries[number % n]))
         for size in (2, 3, 5, 8, 14):
-            outcomes = await asyncio.gather(*map(Client.send, clients[:size], requests))
+            outcomes = await asyncio.gather(*map(Client.send, clients[:size], requests, strict=False))
             assert [decode_hint(context.encode()) for (context,) in outcomes] == expected[:size]
             del clients[:size], requests[:size], expected[:size]
 

@@ -27,7 +27,9 @@ class Record(NamedTuple):
 
     def merged(self, other):
         replaced = self.replaced | other.replaced
-        return Record((self.values | other.values) - replaced, replaced, *map(max, self[2:], other[2:]))
+        return Record(
+            (self.values | other.values) - replaced, replaced, *map(max, self[2:], other[2:], strict=False)
+        )
 
 
 def merge(data, other):

@@ -86,6 +86,7 @@ async def ordering(world):
 
     async def take(reader, writer):
         writer.write(b"<b>taken</b> " + await reader.readline())
+        writer.close()
 
     async def shop():
         await (await asyncio.start_server(take, port=80)).serve_forever()
@@ -95,6 +96,7 @@ async def ordering(world):
     reader, writer = await asyncio.open_connection("shop", 80)
     writer.write(b"milk\n")
     await reader.readline()
+    writer.close()
     await asyncio.sleep(3 - world.now_s)
     raise AssertionError("no <i>bread</i>")
 

@@ -97,14 +97,14 @@ def test_a_server_accepts_connections_only_while_it_serves():
     simulate(story)
 
 
-def test_wait_closed_waits_for_connections_if_the_real_one_does():
+def test_wait_closed_waits_for_connections():
     async def story(world):
         async with await asyncio.start_server(echo, port=80):
             _, writer = await asyncio.open_connection("localhost", 80)
             asyncio.get_running_loop().call_later(5, writer.close)
         return round(world.now_s)
 
-    assert simulate(story) == (5 if sys.version_info >= (3, 12, 1) else 0)
+    assert simulate(story) == 5
 
 
 def test_a_transport_has_the_whole_interface():

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -20,9 +20,6 @@ from sadik.api.http.protocol.response import Response
 from sadik.api.http.routes.services import Services
 from sadik.errors import InvalidRequest
 from sadik.features.access.permissions import Permission, User
-
-_BodyT = TypeVar("_BodyT")
-_ResultT = TypeVar("_ResultT")
 
 
 class Policy(NamedTuple):
@@ -43,7 +40,7 @@ class Policy(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Body(Generic[_BodyT]):
+class Body[BodyT]:
     """The request body that an endpoint takes.
 
     ``Application`` reads the body of a POST, and checks its content type. That prevents cross-site request
@@ -59,7 +56,7 @@ class Body(Generic[_BodyT]):
         is_required, description: For the OpenAPI document. The description may name ``{limits}``.
     """
 
-    document: type[_BodyT] | None
+    document: type[BodyT] | None
     media_type: str = JSON
     bytes_max: Callable[[Services], int] = lambda services: services.limits.document_bytes_max
     cost: Callable[[bytes], tuple[int, bool]] | None = None
@@ -75,7 +72,7 @@ class RequestBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """A posted document; unknown members are refused, because they would be ignored otherwise."""
 
 
-class Request(msgspec.Struct, Generic[_BodyT]):
+class Request[BodyT](msgspec.Struct):
     """An authorized request, as its handler gets it. The type argument is the type of its JSON body.
 
     Attributes:
@@ -94,12 +91,12 @@ class Request(msgspec.Struct, Generic[_BodyT]):
     bucket: bytes
     key: bytes
     query: bytes
-    takes: Body[_BodyT]
+    takes: Body[BodyT]
     read_body: Callable[[int], Awaitable[bytes]]
     body: bytes = b""
     audited: bytes = b""
 
-    def document(self, fault: str = "invalid request body") -> _BodyT:
+    def document(self, fault: str = "invalid request body") -> BodyT:
         """Decode the body of a POST. Raises ``InvalidRequest``, whose message begins with ``fault``."""
         assert self.takes.document is not None
         return decode_document(self.body or b"{}", self.takes.document, fault)
@@ -113,7 +110,7 @@ class Request(msgspec.Struct, Generic[_BodyT]):
         return given
 
 
-class Reply(Generic[_ResultT]):
+class Reply[ResultT]:
     """The result type of a handler, and its conversion to a response.
 
     Attributes:
@@ -124,18 +121,18 @@ class Reply(Generic[_ResultT]):
     def __init__(self, responses: Mapping[int, JsonObject], documents: Sequence[type] = ()) -> None:
         self.responses, self.documents = responses, documents
 
-    def render(self, result: _ResultT) -> Response:
+    def render(self, result: ResultT) -> Response:
         raise NotImplementedError
 
 
-class Json(Reply[_ResultT]):
+class Json[ResultT](Reply[ResultT]):
     """The handler returns a document, which is sent as JSON, by default with ``Cache-Control: no-cache``."""
 
-    def __init__(self, document: type[_ResultT], description: str = "", *, no_cache: bool = True) -> None:
+    def __init__(self, document: type[ResultT], description: str = "", *, no_cache: bool = True) -> None:
         super().__init__(_json_responses(document, description), [document])
         self._no_cache = no_cache
 
-    def render(self, result: _ResultT) -> Response:
+    def render(self, result: ResultT) -> Response:
         return json_response(msgspec.json.encode(result), no_cache=self._no_cache)
 
 
@@ -164,7 +161,7 @@ class RawJson(Raw):
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint(Generic[_BodyT, _ResultT]):
+class Endpoint[BodyT, ResultT]:
     """One method of a route. A GET endpoint also serves HEAD.
 
     Attributes:
@@ -175,9 +172,9 @@ class Endpoint(Generic[_BodyT, _ResultT]):
 
     method: Literal["GET", "PUT", "PATCH", "POST", "DELETE"]
     permission: Permission
-    takes: Body[_BodyT]
-    returns: Reply[_ResultT]
-    handler: Callable[[Request[_BodyT]], Awaitable[_ResultT]]
+    takes: Body[BodyT]
+    returns: Reply[ResultT]
+    handler: Callable[[Request[BodyT]], Awaitable[ResultT]]
     operation_id: str
     errors: Sequence[int] = ()
     parameters: Sequence[JsonObject] | None = None

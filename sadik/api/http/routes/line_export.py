@@ -218,7 +218,7 @@ class Lines:
 
     async def _elements(
         self, record: Record, page: _ScannedPage | Entries | None, after: bytes
-    ) -> AsyncGenerator[tuple[bytes, bytes], None]:
+    ) -> AsyncGenerator[tuple[bytes, bytes]]:
         """Yield each line of a collection with its resume position. ``page`` is a prefetched first page."""
         kind, expires_at_ms = record.kind, record.expires_at_ms
         if kind >= typed.LIST:

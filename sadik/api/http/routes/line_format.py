@@ -205,7 +205,7 @@ def stored_elements(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max
             raise InvalidRequest("a score cannot be nan")
         return [(name, pack(parse_score(score))) for name, score in pairs]
     if (line.elements or line.stream) and not all(
-        map(is_record if line.stream else is_element, names, values)
+        map(is_record if line.stream else is_element, names, values, strict=False)
     ):
         raise InvalidRequest("a list or stream element has an invalid position or value")
     return pairs

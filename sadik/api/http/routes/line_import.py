@@ -51,7 +51,7 @@ from sadik.node.buckets.registry import BucketRegistry
 
 FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, ErrorReply] | None]]
 """Runs commands on a bucket in order, and returns the index and the reply of the first failure."""
-_Lines = AsyncGenerator[tuple[int, bytes], None]
+_Lines = AsyncGenerator[tuple[int, bytes]]
 
 _BATCH_KEYS: Final = 500
 _BATCH_BYTES: Final = 64 << 10

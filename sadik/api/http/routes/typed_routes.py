@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import math
 from contextlib import suppress
-from typing import Annotated, Final, Literal, TypeVar, cast
+from typing import Annotated, Final, Literal, cast
 
 import msgspec
 
@@ -79,10 +79,7 @@ class ListChange(Change, frozen=True):
     pop_from: Literal["left", "right"] = "left"
 
 
-_ChangeT = TypeVar("_ChangeT", bound=Change)
-
-
-def posted(change: type[_ChangeT]) -> Body[_ChangeT]:
+def posted[ChangeT: Change](change: type[ChangeT]) -> Body[ChangeT]:
     """The body of a change: as large as a value, and charged to the quotas by its elements."""
     return Body(
         change, bytes_max=lambda services: services.limits.value_bytes_max, cost=_cost, is_required=True

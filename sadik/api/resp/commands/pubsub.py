@@ -107,7 +107,7 @@ async def numsub(call: Call, is_sharded: bool = False) -> Reply:
     names = call.arguments[2:]
     counts = [len(_listeners(call, is_sharded).get(name, ())) for name in names]
     for pairs in _values(await _ask_others(call, *call.arguments)):
-        counts = list(map(add, counts, pairs[1::2]))
+        counts = list(map(add, counts, pairs[1::2], strict=False))
     return [part for pair in zip(names, counts, strict=True) for part in pair]
 
 

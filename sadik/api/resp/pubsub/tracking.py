@@ -15,7 +15,7 @@ import asyncio
 from bisect import bisect_right
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from sadik.api.resp.pubsub.tracking_redirects import Redirects, RedirectTarget
 from sadik.commands.core.arguments import option_word
@@ -58,7 +58,6 @@ _REPLICAS_S: Final = 0.05
 _SESSION_COMMANDS: Final = frozenset({"select", "sadik.use", "auth", "hello", "client|tracking"})
 """After one of these commands, the later commands of an EXEC may read keys that are not tracked."""
 
-_Key = TypeVar("_Key")
 _Address = tuple[bytes, bytes]
 """The address of a key: its bucket and its name."""
 
@@ -387,7 +386,7 @@ def _note_change(tracker: Tracker, address: _Address, fingerprints: list[int]) -
             recorded[:] = _UNKNOWN
 
 
-def _remove(table: dict[_Key, dict[Tracker, None]], key: _Key, tracker: Tracker) -> None:
+def _remove[Key](table: dict[Key, dict[Tracker, None]], key: Key, tracker: Tracker) -> None:
     if (trackers := table.get(key)) is not None:
         trackers.pop(tracker, None)
         if not trackers:

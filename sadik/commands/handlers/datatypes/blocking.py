@@ -14,7 +14,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sadik.commands.core.arguments import INT64_MAX, SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.core.call import Call
@@ -32,8 +32,6 @@ from sadik.commands.handlers.waiting import Pops, first_of
 from sadik.features.collections.wakeups import Watched
 from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
-
-T = TypeVar("T")
 
 _PAUSES_S: Final = (0.05, 0.2, 1.0)
 """The backoff before each retry of a command that was rejected because nodes are unavailable."""
@@ -69,7 +67,7 @@ def _parse_positive(text: bytes, refusal: str) -> int:
     return number
 
 
-async def _first_with_elements(
+async def _first_with_elements[T](
     call: Call,
     keys: Sequence[bytes],
     kind: int,

@@ -178,7 +178,7 @@ def import_elements(
     positions, values = pairs[::2], pairs[1::2]
     if len(positions) != len(values):
         raise wrong_arity_error(name.decode().lower())
-    if not all(map(is_valid, positions, values)):
+    if not all(map(is_valid, positions, values, strict=False)):
         raise CommandError("ERR invalid element position or value")
     check_value_bytes(call.server, max(map(len, values)))
     target, count = OrderedCollection(call, call.record, kind), part_of(values)

@@ -83,7 +83,7 @@ class Interpreter:
         try:
             lua = import_module("lupa.lua51")
         except ImportError as error:
-            raise Unavailable("Lua scripting requires the lupa package: pip install 'lupa>=2.7'") from error
+            raise Unavailable("Lua scripting requires the lupa package: pip install 'lupa>=2.9'") from error
         self._words: list[object] = []
         self._now_ns, self._begun_ns = now_ns, 0
         self._too_long = (

@@ -24,7 +24,7 @@ Same       do these keys have these fingerprints?       Flags: for each key
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 import numpy as np
@@ -189,12 +189,13 @@ class Items(Packed, frozen=True):
     oversized: Unsigned = 0
 
 
-Reply = TypeVar("Reply", Begun, Flags, Children, Listing, Items)
 Call = Callable[[bytes], Awaitable[bytes]]
 """Sends a node an EXCHANGE call, and returns the reply's payload."""
 
 
-async def ask(call: Call, request: ExchangeRequest, kind: type[Reply]) -> Reply:
+async def ask[Reply: (Begun, Flags, Children, Listing, Items)](
+    call: Call, request: ExchangeRequest, kind: type[Reply]
+) -> Reply:
     """Send a request, and decode its reply.
 
     Raises:
