@@ -1,7 +1,5 @@
 """JSON documents about checkpoints, restores and imports."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from sadik.api.http.documents.base import Base64

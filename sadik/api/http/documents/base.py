@@ -1,7 +1,5 @@
 """Types of members that many documents share, and the documents of probes and errors."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NotRequired, Required, TypedDict
 
 from msgspec import Meta

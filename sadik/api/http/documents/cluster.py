@@ -1,7 +1,5 @@
 """JSON documents about members, rebalancing, hints and anti-entropy."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 from sadik.api.http.documents.base import Hexadecimal

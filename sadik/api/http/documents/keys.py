@@ -1,7 +1,5 @@
 """JSON documents about keys and buckets."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType

@@ -1,7 +1,5 @@
 """JSON documents about the layout and the plan of its next version."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 from sadik.api.http.documents.base import Base64, Positive

@@ -1,7 +1,5 @@
 """JSON documents of ``/v1/overview`` and ``/v1/history``, which ``api/overview`` builds."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 from sadik.api.http.documents.base import Facts

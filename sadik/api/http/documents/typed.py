@@ -1,7 +1,5 @@
 """JSON documents about counters and collections."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 Score = float | Literal["inf", "-inf"]

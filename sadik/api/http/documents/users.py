@@ -1,7 +1,5 @@
 """JSON documents about users."""
 
-from __future__ import annotations
-
 from typing import Required, TypedDict
 
 from sadik.api.http.documents.base import Name
