@@ -49,7 +49,7 @@ help:
 	@echo 'make test     a short suite that covers every component (TESTS="tests/api -k scan": these tests instead)'
 	@echo 'make test-all all tests on the full build: also comparisons with Redis, seeds, real processes and applications'
 	@echo 'make test-versions  build and test with the lowest declared versions, and with the newest Python (ARGS=lowest, ARGS=newest)'
-	@echo 'make test-arm64  the kernel tests and a mixed cluster on emulated arm64; needs Debian (TESTS=tests/storage: these instead)'
+	@echo 'make test-arm64  the kernel tests and a mixed cluster on emulated arm64; needs micromamba and QEMU (TESTS=tests/storage: these instead)'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
 	@echo 'make bench    the four hot paths, then micro benchmarks and what grows with the data (TESTS=benchmarks/hot_paths)'
