@@ -57,7 +57,7 @@ def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]
 def peek(text: bytes) -> tuple[dict[int, int], int, int | None] | None:
     """Return a context's clock, flush timestamp and hint, or None if it is malformed. Ignores the MAC."""
     try:
-        raw = urlsafe_b64decode(text + b"==")
+        raw = urlsafe_b64decode(text.translate(None, b"+/") + b"==")
         numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]
         hint = numbers.pop(0) if raw[1] & 1 else None
         cleared_at = numbers.pop(0) if raw[1] & 2 else 0
