@@ -38,9 +38,16 @@ def drop_from_page_cache(directory: str | Path, pid: int = 0) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def pidfd_open(pid: int) -> int:
+    """Like ``os.pidfd_open``, which Python lacks if it was built with old kernel headers, as conda's is."""
+    if (descriptor := int(ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0))) < 0:
+        raise OSError(ctypes.get_errno(), f"cannot open the process {pid}")
+    return descriptor
+
+
 def _page_out(pid: int, path: Path) -> None:
     """Call ``process_madvise(MADV_PAGEOUT)`` for a file's maps. That needs Linux 5.10 and root."""
-    word, handle = ctypes.c_size_t, os.pidfd_open(pid)
+    word, handle = ctypes.c_size_t, pidfd_open(pid)
     for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
         if line.endswith(str(path)):
             first, stop = (int(address, 16) for address in line.split()[0].split("-"))

@@ -64,6 +64,8 @@ class Browser:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if hasattr(self, "_socket"):
+            self._runner.run(self._socket.close())
         if hasattr(self, "_session"):
             self._runner.run(self._session.close())
         self._runner.close()

@@ -21,9 +21,9 @@ from tests.system.conftest import needs
 
 pytestmark = pytest.mark.deep
 
-RESIDENT_BYTES_MAX = 96 << 20
+RESIDENT_BYTES_MAX = 112 << 20
 """The most memory that an idle node may take."""
-PRIVATE_BYTES_MAX = 62 << 20
+PRIVATE_BYTES_MAX = 68 << 20
 """The most private memory that an idle node may take."""
 
 

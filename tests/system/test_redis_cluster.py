@@ -116,6 +116,7 @@ def test_sharded_channels_are_served_by_the_node_of_their_slot(client: RedisClus
         assert client.pubsub_shardnumsub(KEYS[0], target_nodes="all") == [(KEYS[0], 1)]
 
 
+@pytest.mark.filterwarnings("ignore:'asyncio.iscoroutinefunction' is deprecated::redis")
 def test_asyncio_client_configured_to_read_from_replicas(five: Cluster) -> None:
     async def scenario() -> None:
         strategy = LoadBalancingStrategy.ROUND_ROBIN_REPLICAS

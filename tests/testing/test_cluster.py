@@ -30,6 +30,8 @@ def test_pytest_plugin_imports_nothing_heavy_without_a_cluster(tmp_path: Path) -
     (tmp_path / "test_project.py").write_text(PROJECT)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:asyncio", "-p", "no:hypothesispytest"]
     command += ["-p", "no:anyio", "-p", "no:xdist", "-p", "no:benchmark"]
+    # pytest's own debugging plugin imports pdb, and that imports asyncio.
+    command += ["-p", "no:debugging"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
     assert result.returncode == 0, result.stdout + result.stderr
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.compare.cold_data import pidfd_open
 from sadik.testing.nursery import Nursery
 
 TESTS = """
@@ -30,7 +31,7 @@ def test_nodes_end_with_their_test() -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as tests:
         assert tests.stdout is not None
         pid = int(tests.stdout.readline())
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
         tests.kill()
     try:
         assert select.select([descriptor], [], [], 30)[0] == [descriptor]

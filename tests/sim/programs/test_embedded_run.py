@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from functools import wraps
 
@@ -54,7 +53,7 @@ def observed(function, succeeded):
         succeeded.add(function.__name__)
         return result
 
-    return coroutine if asyncio.iscoroutinefunction(function) else plain
+    return coroutine if inspect.iscoroutinefunction(function) else plain
 
 
 @pytest.mark.deep
