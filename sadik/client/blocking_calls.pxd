@@ -1,6 +1,10 @@
 cimport cython
 
 
+cdef object monotonic, getpid, os_read, os_write, _get_running_loop, _set_running_loop, _READ_BYTES
+cdef double _BORROW_S
+
+
 @cython.final
 cdef class _Socket:
     cdef readonly object connection
@@ -21,7 +25,7 @@ cdef class _Call:
 
 @cython.final
 cdef class BlockingCalls:
-    cdef object _loop, _lock
+    cdef object _loop, _lock, _process
     cdef dict _sockets
     cdef _Call _starting
 

@@ -21,6 +21,9 @@ import select
 import threading
 from asyncio import _get_running_loop, _set_running_loop
 from collections.abc import Coroutine
+from os import getpid
+from os import read as os_read
+from os import write as os_write
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -41,6 +44,7 @@ if TYPE_CHECKING:
         def abort(self, reason: str) -> None: ...
 
 
+FORKED: Final = "the client was opened before a fork; create a new client in this process"
 _BORROW_S: Final = 0.02
 """How long a caller waits for its reply before the loop takes over."""
 _READ_BYTES: Final = 64 * 1024
@@ -70,7 +74,7 @@ class _Socket:
         if self._protocol is not self.connection:
             return data
         try:
-            return data[os.write(self._descriptor, data) :]
+            return data[os_write(self._descriptor, data) :]
         except (BlockingIOError, ConnectionError):
             return data
 
@@ -85,7 +89,7 @@ class _Socket:
             return False
         try:
             if self._protocol is self.connection:
-                if size := len(data := os.read(self._descriptor, _READ_BYTES)):
+                if size := len(data := os_read(self._descriptor, _READ_BYTES)):
                     self._protocol.data_received(data)
             elif size := os.readv(self._descriptor, [self._protocol.get_buffer(-1)]):
                 self._protocol.buffer_updated(size)
@@ -119,13 +123,16 @@ class BlockingCalls:
     """The blocking calls of one ``SharedLoop``, and the sockets that they have taken from it."""
 
     def __init__(self, loop: Any, lock: threading.RLock) -> None:
-        self._loop, self._lock = loop, lock
+        self._loop, self._lock, self._process = loop, lock, getpid()
         self._sockets: dict[Connection, _Socket] = {}
         self._starting: _Call | None = None
         """The call whose coroutine runs its first step now."""
 
     def run(self, work: Coroutine[Any, Any, object]) -> Any:
         """Run a coroutine, and return its result."""
+        if getpid() != self._process:
+            work.close()
+            raise InvalidRequest(FORKED)
         call, outer_loop = _Call(), _get_running_loop()
         try:
             _set_running_loop(self._loop)
@@ -146,7 +153,7 @@ class BlockingCalls:
                     self._give_back(call)
 
     def _run(self, call: _Call, work: Coroutine[Any, Any, object]) -> Any:
-        """The steps of the module's docstring. Raises ``StopIteration`` if the coroutine returns here."""
+        """The steps of the module's docstring. Raises ``StopIteration`` if the coroutine never waits."""
         with self._lock:
             awaited = self._start(call, work)
             if (socket := call.socket) is None:
@@ -160,7 +167,11 @@ class BlockingCalls:
                 is_answered = awaited.done()
                 if is_answered or not has_read or monotonic() >= socket.until:
                     self._give_back(call)
-                    return self._loop.run_as_task(work, work.send(None) if is_answered else awaited)
+                    try:
+                        awaited = work.send(None) if is_answered else awaited
+                    except StopIteration as end:
+                        return end.value
+                    return self._loop.run_as_task(work, awaited)
 
     def _start(self, call: _Call, work: Coroutine[Any, Any, object]) -> Any:
         """Run a coroutine until it waits, and send its request. Returns what it waits for."""

@@ -4,6 +4,10 @@ from sadik.client.pool cimport Pool
 from sadik.client.routes cimport Routes
 
 
+cdef object ErrorReply, Lost, get_running_loop, _get_running_loop
+cdef double inf
+
+
 cdef class Operation:
     cdef public object digest, request, key, hint, options, reply, failure
     cdef public bint writes, may_be_stale, was_stale
@@ -23,6 +27,9 @@ cdef class Cluster:
 
     cdef bint _is_own_loop(self) except -1
     cdef _check_open(self)
+    @cython.locals(first=Operation, operation=Operation, requests=list)
+    cdef _send(self, Pool pool, group, until)
+    cdef _record_replies(self, group, list replies, until)
     cpdef _record_reply(self, Operation operation, reply, until)
     cpdef Pool _choose(self, Operation operation)
     @cython.locals(routes=Routes, pool=Pool, best=Pool, cost=double, least=double)

@@ -21,8 +21,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from asyncio import get_running_loop
-from collections.abc import Iterable, Sequence
+from asyncio import _get_running_loop, get_running_loop
+from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -172,14 +172,16 @@ class Cluster:
         Raises:
             InvalidRequest: They belong to another loop that is still open.
         """
-        if self._loop is None or self._loop.is_closed():
+        if self._loop is None:
             return False
-        if self._loop is not get_running_loop():
-            raise InvalidRequest(
-                "the client is open in another event loop; create one client per loop, or use "
-                "`SyncClient`, which accepts calls from any thread"
-            )
-        return True
+        if self._loop is _get_running_loop():
+            return True
+        if self._loop.is_closed():
+            return False
+        raise InvalidRequest(
+            "the client is open in another event loop; create one client per loop, or use "
+            "`SyncClient`, which accepts calls from any thread"
+        )
 
     def statistics(self) -> Statistics:
         pools = self._pools.values()
@@ -261,12 +263,12 @@ class Cluster:
 
     # Operations.
 
-    def deadline(self, timeout_ms: int | None) -> float:
+    def deadline(self, timeout_ms: int | None, now: float | None = None) -> float:
         """The deadline of a call that begins now, in loop time. None takes the default timeout."""
         length_ms = self.limits.timeout_ms if timeout_ms is None else timeout_ms
         if not (isinstance(length_ms, (int, float)) and length_ms >= 1):
             raise InvalidRequest(f"timeout_ms must be a positive number of milliseconds, not {length_ms!r}")
-        return get_running_loop().time() + length_ms / 1000
+        return (get_running_loop().time() if now is None else now) + length_ms / 1000
 
     async def run_one(self, operation: Operation, until: float) -> None:
         """Run an operation, with retries, until it has a reply or a failure.
@@ -288,7 +290,7 @@ class Cluster:
         await self._retry(operations, until)
 
     def _check_open(self) -> None:
-        if not self.is_open:
+        if self._refresher is None or not self._is_own_loop():
             ended = " any more: the event loop that it was opened in has ended" if self._loop else ""
             raise InvalidRequest(f"the client is not open{ended}; use `async with` or call open()")
 
@@ -326,8 +328,16 @@ class Cluster:
                 tasks.create_task(self._ask(pool, group, until))
 
     async def _ask(self, pool: Pool, group: Sequence[Operation], until: float) -> None:
+        try:
+            self._record_replies(group, await self._send(pool, group, until), until)
+        except InvalidRequest as refused:
+            for operation in group:
+                operation.reply, operation.failure = None, drop_traceback(refused)
+
+    def _send(self, pool: Pool, group: Sequence[Operation], until: float) -> Awaitable[list[object]]:
         # Reads and writes never come in one call.
-        writes, options = group[0].writes, group[0].options
+        first = group[0]
+        writes, options = first.writes, first.options
         # A strongly consistent bucket runs the writes of a connection one after another.
         pipelined = options is not None and not options and not (writes and self.is_strong)
         self._requests += len(group)
@@ -335,12 +345,9 @@ class Cluster:
         for operation in group:
             operation.tried.append(pool.address)
             requests.append(operation.request)
-        try:
-            replies = await pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
-        except InvalidRequest as refused:
-            for operation in group:
-                operation.reply, operation.failure = None, drop_traceback(refused)
-            return
+        return pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
+
+    def _record_replies(self, group: Sequence[Operation], replies: list[object], until: float) -> None:
         for number, operation in enumerate(group):
             self._record_reply(operation, replies[number], until)
 

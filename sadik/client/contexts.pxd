@@ -3,13 +3,18 @@ cimport cython
 from sadik.kernels.native cimport contexts, versions
 
 
+cdef object inf
+
+
 @cython.final
+@cython.no_gc
 cdef class SeenValue:
     cdef readonly object written_ms, expires_ms
     cdef readonly dict entries
 
 
 @cython.final
+@cython.no_gc
 cdef class Seen:
     cdef readonly dict entries
     cdef readonly object cleared_at

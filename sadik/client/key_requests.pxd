@@ -5,6 +5,9 @@ from sadik.client.contexts cimport Contexts, seen_in, stale_until_ms
 from sadik.client.replies cimport encode
 
 
+cdef object _NOT_RUN, as_bytes, _address_digest, Reply, Sibling, SadikError
+
+
 @cython.final
 cdef class _Read(Operation):
     cdef public object seen, result, stale_until_ms
@@ -20,6 +23,7 @@ cdef class KeyRequests:
     cdef bint _checks_staleness(self, Operation operation) except -1
     @cython.locals(read=_Read)
     cdef _new_read(self, name, extra, may_be_stale)
+    @cython.locals(words=list)
     cdef bytes _get_command(self, name, extra)
     cdef bint _record_attempt(self, _Read read) except -1
     cdef _finish_read(self, _Read read)

@@ -43,6 +43,7 @@ _CANCELLED: Final = (
     "outcome"
 )
 _OPTION_MAX: Final = 1 << 48
+_address_digest: Final = digest.address_digest
 _NOT_RUN: Final = Unavailable("not run")
 
 
@@ -91,7 +92,7 @@ class KeyRequests:
         return _unwrap_all({key: self._finish_read(read) for key, read in zip(keys, reads, strict=True)})
 
     def _new_read(self, name: bytes, extra: Sequence[bytes], may_be_stale: bool) -> _Read:
-        read = _Read(digest.address_digest(self._bucket, name), self._get_command(name, extra), False, name)
+        read = _Read(_address_digest(self._bucket, name), self._get_command(name, extra), False, name)
         read.options, read.may_be_stale = extra, may_be_stale
         read.seen, read.result, read.stale_until_ms = self._contexts.seen(name), _NOT_RUN, 0
         return read
@@ -230,7 +231,7 @@ class KeyRequests:
     def _new_write(
         self, name: bytes, payload: bytes | None, context: bytes | None, extra: Sequence[bytes]
     ) -> Operation:
-        address = digest.address_digest(self._bucket, name)
+        address = _address_digest(self._bucket, name)
         covered = self._contexts.context(name) if context is None else as_bytes(context, "a context")
         if payload is None:
             words = [b"SADIK.DEL", name, covered, *extra]

@@ -3,6 +3,11 @@ cimport cython
 from sadik.client.connection cimport Connection, PendingRequest
 
 
+cdef object Lost
+cdef double _SMOOTHING, _UNMEASURED_LATENCY_S, _BATCH_DISCOUNT
+cdef Py_ssize_t _PIPELINE_MAX
+
+
 @cython.final
 cdef class Pool:
     cdef readonly object address
@@ -17,7 +22,7 @@ cdef class Pool:
     cdef dict _shared
 
     cpdef bint should_avoid(self, double now) except -1
-    @cython.locals(busy=Py_ssize_t, connection=Connection)
+    @cython.locals(busy=Py_ssize_t, latency_s=double, connection=Connection)
     cpdef double read_cost(self) except -1
     @cython.locals(pending=PendingRequest)
     cdef _send(self, Connection connection, bytes request, double until, bint writes, bint pipelined)

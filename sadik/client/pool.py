@@ -86,6 +86,8 @@ class Pool:
         one more read in this turn's pipeline costs little.
         """
         latency_s = self.latency_s + _UNMEASURED_LATENCY_S
+        if not self.in_flight:
+            return latency_s
         if self._current_pipeline(False) is not None:
             return latency_s / _BATCH_DISCOUNT
         busy = 0
@@ -220,7 +222,8 @@ class Pool:
 
     def _current_pipeline(self, writes: bool) -> Connection | None:
         """The connection with this turn's pipelined reads or writes, if it has room for another."""
-        shared = self._shared.get(writes)
+        # A pipeline has requests in flight.
+        shared = self._shared.get(writes) if self.in_flight else None
         return (
             shared if shared is not None and 0 < shared.unsent < _PIPELINE_MAX and shared.has_room() else None
         )
@@ -230,7 +233,7 @@ class Pool:
         if pipelined and (shared := self._current_pipeline(writes)) is not None:
             return shared
         for connection in self._connections:
-            if not connection.pending:
+            if not connection.requests:
                 return connection
         return None
 

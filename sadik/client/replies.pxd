@@ -2,6 +2,10 @@ cimport cython
 from libc.stdint cimport int64_t
 
 
+cdef object _INCOMPLETE, _OPENED, _DROPPED
+cdef bytes _LINE_END
+cdef int _ERROR, _VERBATIM, _PUSH
+cdef Py_ssize_t _ITEM_BYTES, _DEPTH_MAX, _LINE_BYTES_MAX
 cdef Py_ssize_t _DIGITS_MAX
 cdef list _LENGTH_LINES
 

@@ -20,9 +20,11 @@ from sadik.errors import ProtocolError
 LINE_BYTES_MAX: Final = 64 * 1024
 """The longest line, such as an error or a number. Bulk strings have a length prefix instead."""
 DEPTH_MAX: Final = 16
-ITEM_BYTES: Final = 64
+_ITEM_BYTES: Final = 64
 """The least memory that an item of an array takes. It counts towards the limit of a reply."""
 
+_DEPTH_MAX: Final = DEPTH_MAX
+_LINE_BYTES_MAX: Final = LINE_BYTES_MAX
 _LINE_END: Final = b"\r\n"
 _LENGTH_LINES: Final = [b"%d\r\n" % length for length in range(256)]
 _DIGITS_MAX: Final = 18
@@ -76,7 +78,7 @@ class Parser:
     """Parses the replies of one connection.
 
     Args:
-        reply_bytes_max: The size limit of one reply. Each item counts ``ITEM_BYTES`` extra.
+        reply_bytes_max: The size limit of one reply. Each item counts ``_ITEM_BYTES`` extra.
 
     Attributes:
         on_push: Takes the items of each push, before ``feed`` returns the replies around it.
@@ -101,12 +103,14 @@ class Parser:
             ProtocolError: The input is malformed, or exceeds a limit. The parser cannot be used afterwards.
         """
         replies: list[object] = []
-        self._pieces.append(bytes(data))
-        self._bytes_needed -= len(data)
-        if self._bytes_needed > 0:
-            return replies
-        self._data, self._at, self._bytes_needed = b"".join(self._pieces), 0, 0
-        self._pieces.clear()
+        self._data, self._at = bytes(data), 0
+        if self._pieces:
+            self._pieces.append(self._data)
+            self._bytes_needed -= len(data)
+            if self._bytes_needed > 0:
+                return replies
+            self._data, self._bytes_needed = b"".join(self._pieces), 0
+            self._pieces.clear()
         while (item := self._item()) is not _INCOMPLETE:
             if item is not _OPENED:
                 self._add_item(item, replies)
@@ -141,7 +145,7 @@ class Parser:
         has_number = end > 0
         if not has_number:
             end = data.find(_LINE_END, at) if at < len(data) else -1
-            if (end if end >= 0 else len(data)) - at > LINE_BYTES_MAX:
+            if (end if end >= 0 else len(data)) - at > _LINE_BYTES_MAX:
                 raise ProtocolError(f"a line of the reply is longer than {LINE_BYTES_MAX} bytes")
             if end < 0:
                 return _INCOMPLETE
@@ -176,7 +180,7 @@ class Parser:
         opened = _Aggregate(kind, 2 * count if kind in b"%|" else count)
         if not opened.left:
             return opened.close()
-        if len(self._open) == DEPTH_MAX:
+        if len(self._open) == _DEPTH_MAX:
             raise ProtocolError(f"a reply is nested more than {DEPTH_MAX} deep")
         self._open.append(opened)
         return _OPENED
@@ -198,7 +202,7 @@ class Parser:
 
     def _consume(self, stop: int) -> None:
         """Move past an item, and add it to the size of its reply."""
-        size = stop - self._at + ITEM_BYTES
+        size = stop - self._at + _ITEM_BYTES
         self._check_size(size)
         self._at = stop
         self._reply_bytes += size

@@ -112,7 +112,7 @@ class Session:
             ConditionFailed: The condition does not hold.
         """
         options, until = {"W": w, "PW": pw, "TTL_MS": ttl_ms}, self._cluster.deadline(timeout_ms)
-        return await self._requests.write(key, _payload(value), context, only, options, until)
+        return await self._requests.write(key, payload_of(value), context, only, options, until)
 
     async def put_many(
         self,
@@ -130,7 +130,7 @@ class Session:
             ManyFailed: Some keys failed. It has their errors, and the results of the other keys.
         """
         options = {"W": w, "PW": pw, "TTL_MS": ttl_ms}
-        payloads = {key: _payload(value) for key, value in by_key(values, "values").items()}
+        payloads = {key: payload_of(value) for key, value in by_key(values, "values").items()}
         return await self._requests.write_many(
             payloads, contexts, options, self._cluster.deadline(timeout_ms)
         )
@@ -232,7 +232,7 @@ class Session:
         self._contexts.forget(None if key is None else as_bytes(key, "a key"))
 
 
-def _payload(value: bytes | str) -> bytes:
+def payload_of(value: bytes | str) -> bytes:
     if value is None:
         raise InvalidRequest("a value must be bytes or text, not None; use `delete` to delete a key")
     return as_bytes(value, "a value")

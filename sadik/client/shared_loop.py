@@ -13,6 +13,7 @@ import threading
 import time
 import types
 from collections.abc import Callable, Coroutine, Generator
+from functools import partial
 from typing import Any, Final
 
 from sadik.client.blocking_calls import BlockingCalls
@@ -47,6 +48,8 @@ class SharedLoop(asyncio.SelectorEventLoop):
         super().__init__(_Selector(self._sleep))
         # Debug mode refuses calls from other threads.
         self.set_debug(False)
+        # Each request makes a future, which asks for the debug mode. These two need no Python frames.
+        vars(self).update(create_future=partial(asyncio.Future, loop=self), get_debug=bool)
 
     def serve(self) -> None:
         """Run the loop until ``shut_down``, and close it."""

@@ -13,14 +13,16 @@ import os
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
+from time import monotonic as monotonic_s
 from types import TracebackType
 from typing import Self
 
-from sadik.client.answers import Key
+from sadik.client.answers import Key, Reply
 from sadik.client.client import Client
 from sadik.client.cluster import Statistics
+from sadik.client.key_requests import Only, Quorum
 from sadik.client.limits import Limits
-from sadik.client.session import Change, Session, new_value
+from sadik.client.session import Change, Session, new_value, payload_of
 from sadik.client.sync_types import SyncCounter, SyncList, SyncMap, SyncQueue, SyncSet, SyncSortedSet
 from sadik.client.waiting import LoopThread, Waiting, waits
 from sadik.errors import InvalidRequest, Unavailable
@@ -30,9 +32,35 @@ from sadik.settings import Address
 class SyncSession(Waiting):
     """A ``Session`` with blocking calls, which raise the same errors. ``SyncClient.session`` makes one."""
 
-    get = waits(Session.get)
+    # ``get`` and ``put`` do without ``waits``, whose additional coroutine would cost a tenth more CPU time.
+
+    def get(
+        self, key: Key, *, r: Quorum | None = None, pr: int | None = None, timeout_ms: int | None = None
+    ) -> Reply:
+        """The blocking ``Session.get``."""
+        session: Session = self._wrapped
+        until = session._cluster.deadline(timeout_ms, monotonic_s())
+        return self._thread.run(session._requests.read(key, {"R": r, "PR": pr}, until))
+
+    def put(
+        self,
+        key: Key,
+        value: bytes | str,
+        *,
+        context: bytes | None = None,
+        only: Only | None = None,
+        ttl_ms: int | None = None,
+        w: Quorum | None = None,
+        pw: int | None = None,
+        timeout_ms: int | None = None,
+    ) -> bytes | None:
+        """The blocking ``Session.put``."""
+        session: Session = self._wrapped
+        payload, options = payload_of(value), {"W": w, "PW": pw, "TTL_MS": ttl_ms}
+        until = session._cluster.deadline(timeout_ms, monotonic_s())
+        return self._thread.run(session._requests.write(key, payload, context, only, options, until))
+
     get_many = waits(Session.get_many)
-    put = waits(Session.put)
     put_many = waits(Session.put_many)
     delete = waits(Session.delete)
     delete_many = waits(Session.delete_many)

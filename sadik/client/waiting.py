@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate
 
+from sadik.client.blocking_calls import FORKED
 from sadik.client.shared_loop import NOT_OPEN, SharedLoop
 from sadik.errors import InvalidRequest
 
@@ -33,7 +34,11 @@ def waits[**Arguments, Result](
 
 
 class LoopThread:
-    """An event loop in a thread of its own."""
+    """An event loop in a thread of its own.
+
+    Attributes:
+        run: Runs a coroutine to its end, and returns its result.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -41,6 +46,7 @@ class LoopThread:
         self._loop: SharedLoop | None = None
         self._thread: threading.Thread | None = None
         self._process = 0
+        self.run = _refuse
 
     @property
     def is_running(self) -> bool:
@@ -55,26 +61,24 @@ class LoopThread:
             self._loop = SharedLoop()
             self._thread = threading.Thread(target=self._loop.serve, name="sadik-client", daemon=True)
             self._thread.start()
+            self.run = self._loop.calls.run
 
     def stop(self) -> None:
         with self._lock:
             loop, thread = self._loop, self._thread
             self._loop = self._thread = None
+            self.run = _refuse
         if loop is None or thread is None:
             return
         loop.shut_down()
         thread.join()
 
-    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
-        """Run ``work`` to its end, and return its result."""
-        if (loop := self._loop) is None or self._process != os.getpid():
-            work.close()
-            self._check_process()
-            raise InvalidRequest(NOT_OPEN)
-        result: Result = loop.calls.run(work)
-        return result
-
     def _check_process(self) -> None:
         # This check must precede the lock. At the fork, a thread of the parent may have held it.
         if self._loop is not None and self._process != os.getpid():
-            raise InvalidRequest("the client was opened before a fork; create a new client in this process")
+            raise InvalidRequest(FORKED)
+
+
+def _refuse[Result](work: Coroutine[Any, Any, Result]) -> Result:
+    work.close()
+    raise InvalidRequest(NOT_OPEN)
