@@ -7,14 +7,12 @@ cdef object inf
 
 
 @cython.final
-@cython.no_gc
 cdef class SeenValue:
     cdef readonly object written_ms, expires_ms
     cdef readonly dict entries
 
 
 @cython.final
-@cython.no_gc
 cdef class Seen:
     cdef readonly dict entries
     cdef readonly object cleared_at

@@ -36,6 +36,18 @@ def test_blocking_and_async_clients_have_the_same_methods():
     }
 
 
+def test_get_and_put_send_all_their_options():
+    """These two do not go through the methods of ``Session``."""
+    node = FakeNode(answer_by_key)
+    with running_in_thread(node), SyncClient([node.address]) as client:
+        client.get("key", r=3, pr=2)
+        client.put("key", "text", context=b"", only="new", ttl_ms=9, w=3, pw=1)
+    assert [b" ".join(command) for command in node.commands] == [
+        b"SADIK.GET key R 3 PR 2",
+        b"SADIK.PUT key  text W 3 PW 1 TTL_MS 9 ONLY NEW",
+    ]
+
+
 def test_calls_wait_for_their_answers():
     """Each method is called once, and one also through a separate session."""
     node = FakeNode(answer_by_key)

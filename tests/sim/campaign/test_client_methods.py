@@ -22,7 +22,8 @@ NOT_CALLED = {
         "SyncClient.statistics SyncSession.forget SyncSession.counter SyncSession.set SyncSession.map "
         "SyncSession.sorted_set SyncSession.list SyncSession.queue SyncHandle.key SyncCollection.__len__ "
         "SyncCollection.__contains__ SyncSet.__iter__ SyncMap.__getitem__ SyncMap.__setitem__ "
-        "SyncMap.__delitem__ SyncMap.__iter__ SyncMap.items SyncQueue.__iter__"
+        "SyncMap.__delitem__ SyncMap.__iter__ SyncMap.items SyncQueue.__iter__ "
+        "SyncSession.get SyncSession.put"
     ),
     "It needs such a thread, too. It runs the rounds of Session.update": "SyncSession.update",
 }
