@@ -290,7 +290,7 @@ class Cluster:
         await self._retry(operations, until)
 
     def _check_open(self) -> None:
-        if self._refresher is None or not self._is_own_loop():
+        if not self.is_open:
             ended = " any more: the event loop that it was opened in has ended" if self._loop else ""
             raise InvalidRequest(f"the client is not open{ended}; use `async with` or call open()")
 

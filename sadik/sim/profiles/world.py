@@ -59,7 +59,7 @@ from sadik.sim.records.sometimes import RareStateCounts
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.disk_faults import CrashPoint
 from sadik.sim.runtime.files import SimFiles
-from sadik.sim.runtime.loop import PROCESS, VirtualLoop
+from sadik.sim.runtime.loop import PROCESS, VirtualLoop, process_of
 from sadik.sim.runtime.outside import SeededEntropy, true_ms
 from sadik.sim.shape import MIB
 
@@ -513,7 +513,7 @@ class World:
         fill_in_dots(self.history, cluster.witness)
         self.history.repaired += cluster.witness.repaired
         for node in cluster.up():
-            tasks = sum(task.process is node.process for task in asyncio.all_tasks(self.loop))  # type: ignore[attr-defined]
+            tasks = sum(process_of(task) is node.process for task in asyncio.all_tasks(self.loop))
             self.history.add(Bound("tasks at rest", tasks, _TASKS_MAX, node.name))
             self._count_rare_states(node)
             self._note_members(node)

@@ -117,7 +117,7 @@ class ProgramLoop(VirtualLoop):
 
     def create_task(self, coro: Any, **options: Any) -> SimTask[Any]:
         task = super().create_task(coro, **options)
-        task.add_done_callback(self._on_task_end, context=task.process.context)
+        task.add_done_callback(self._on_task_end, context=process_of(task).context)
         return task
 
     def own_tasks(self) -> set[asyncio.Task[Any]]:

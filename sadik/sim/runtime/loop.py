@@ -44,7 +44,6 @@ class SimTask[T](asyncio.Task[T]):
     """A task that hashes by a serial number, because its address would differ from run to run."""
 
     number = 0
-    process: Process
 
     def __hash__(self) -> int:
         # asyncio hashes a task in its constructor, so the number is assigned here.
@@ -102,9 +101,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         """Create a task. It never starts eagerly, although aiohttp asks for that."""
         if context is None:
             context = contextvars.copy_context()
-        task: SimTask[Any] = self.task_class(coro, loop=self, name=str(name or "task"), context=context)
-        task.process = context.get(PROCESS, self.harness)
-        return task
+        return self.task_class(coro, loop=self, name=str(name or "task"), context=context)
 
     def create_future(self) -> SimFuture[Any]:
         return SimFuture(loop=self)
