@@ -2,7 +2,7 @@
 
 ``running.py`` has ``simulate``, and ``world.py`` the object through which a story starts machines and injects
 faults. ``loop.py``, ``network.py`` and ``interpreter.py`` stand in for asyncio, TCP and the system's clocks.
-``failures.py`` finds the errors that a program would hide.
+``failures.py`` finds the errors that a program would hide, and ``abandoning.py`` ends its remaining tasks.
 """
 
 from sadik.sim.programs.journal import as_client

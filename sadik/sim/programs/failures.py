@@ -1,7 +1,8 @@
 """Finds the failures of a simulated program that raise no error in its story, and explains timeouts.
 
 Three kinds of errors are told apart. An *assertion* fails the run wherever it was lost. An error that *faults
-can cause* is excused if its program had no chance to retrieve it. Any other error must be retrieved.
+can cause* is excused if its program had no chance to retrieve it. Any other error is *unexpected*, and must
+be retrieved.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from traceback import walk_tb
 from types import FrameType
 from typing import Any, Final
 
@@ -28,6 +30,7 @@ _LIBRARIES: Final = (
     *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
     f"{Path(sadik.__file__).parent}/",
 )
+_PACKAGES_OF_NODES: Final = ("sadik", "asyncio", "contextlib")
 _TASKS_SHOWN: Final = 20
 _OF_FAULTS: Final = (
     *(Unavailable, StorageError),
@@ -52,10 +55,27 @@ def can_faults_cause(error: BaseException | None) -> bool:
     return all(isinstance(leaf, _OF_FAULTS) for leaf in leaves(error))
 
 
-def is_dropping_errors(caller: FrameType) -> bool:
-    """Whether a frame is the callback of a finished ``gather`` or ``shield``, which drops its error."""
+def is_clean_exit(error: BaseException | None) -> bool:
+    return isinstance(error, SystemExit) and not error.code
+
+
+def is_unexpected(error: BaseException) -> bool:
+    """Whether an error is the program's concern, and faults cannot cause it.
+
+    A node handles errors of many classes in its own tasks, so these count only once they leave the node.
+    """
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
+    is_outside_node = any(
+        module.startswith(f"{__package__}.") or module.partition(".")[0] not in _PACKAGES_OF_NODES
+        for module in modules
+    )
+    return isinstance(error, Exception) and is_outside_node and not can_faults_cause(error)
+
+
+def finished_gather(caller: FrameType) -> asyncio.Future[Any] | None:
+    """If a frame is the callback of a ``gather`` that has ended and drops errors, return its future."""
     outer = caller.f_locals.get("outer") if caller.f_globals is vars(asyncio.tasks) else None
-    return outer is not None and outer.done()
+    return outer if outer is not None and outer.done() else None
 
 
 @contextmanager
@@ -75,28 +95,36 @@ def tracking_objects() -> Iterator[Callable[[], list[Any]]]:
             gc.enable()
 
 
-def unretrieved(loop: VirtualLoop, objects: list[Any]) -> list[tuple[float, BaseException]]:
+def asyncio_objects(loop: VirtualLoop, objects: list[Any]) -> list[Any]:
+    """Select the objects of a loop that can hold an error."""
+    kinds = asyncio.Future, asyncio.StreamReaderProtocol, asyncio.TaskGroup
+    found = (thing for thing in objects if issubclass(type(thing), kinds))
+    return [thing for thing in found if getattr(thing, "_loop", None) is loop]
+
+
+def held_by_groups(found: list[Any]) -> Iterator[BaseException]:
+    """Yield the errors that each ``TaskGroup`` holds until all its tasks have ended."""
+    for thing in found:
+        if isinstance(thing, asyncio.TaskGroup):
+            yield from vars(thing).get("_errors") or ()
+
+
+def unretrieved(loop: VirtualLoop, found: list[Any]) -> list[tuple[float, BaseException]]:
     """Take the errors of tasks and futures that nobody has retrieved, with their loop times, oldest first.
 
     asyncio reports such an error only when its future is destroyed, which a reference prevents.
     """
-    kinds = asyncio.Future, asyncio.StreamReaderProtocol, asyncio.TaskGroup
-    found = [thing for thing in objects if issubclass(type(thing), kinds)]
-    found = [thing for thing in found if getattr(thing, "_loop", None) is loop]
     # A stream keeps the error of its connection in a future for ``wait_closed``, which is optional.
     optional = {id(getattr(thing, "_closed", None)) for thing in found}
     awaited = {*_awaited_together(loop, found)}
-    failed: list[tuple[float, BaseException]] = []
+    held = map(assertion_in, held_by_groups(found))
+    failed: list[tuple[float, BaseException]] = [(loop.now_s, assertion) for assertion in held if assertion]
     for thing in found:
-        if isinstance(thing, asyncio.TaskGroup):
-            # A group holds its errors until all its tasks have ended, which a crash prevents.
-            held = map(assertion_in, vars(thing).get("_errors") or ())
-            failed += [(loop.now_s, assertion) for assertion in held if assertion]
         # asyncio clears this flag when the error is retrieved.
-        elif getattr(thing, "_log_traceback", False) and id(thing) not in optional:
+        if getattr(thing, "_log_traceback", False) and id(thing) not in optional:
             was_killed = isinstance(thing, asyncio.Task) and not process_of(thing).alive
             had_no_chance = was_killed or thing in awaited
-            if not (can_faults_cause(error := thing.exception()) and had_no_chance):
+            if not (is_clean_exit(error := thing.exception()) or (can_faults_cause(error) and had_no_chance)):
                 failed.append((min(getattr(thing, "ended_s", loop.now_s), loop.now_s), error))
     return sorted(failed, key=lambda failure: failure[0])
 
@@ -107,7 +135,7 @@ def _awaited_together(loop: VirtualLoop, futures: list[Any]) -> Iterator[asyncio
         if hasattr(future, "_children") and not future.done():
             yield from future._children
     for task in asyncio.tasks.all_tasks(loop):
-        for frame in _frames(task):
+        for frame in frames_of(task):
             if frame.f_code is asyncio.wait.__code__:
                 yield from frame.f_locals["fs"]
 
@@ -135,7 +163,7 @@ def waiting_tasks(loop: VirtualLoop) -> list[str]:
     """One line for each place in the program's own code at which tasks wait."""
     places: Counter[str] = Counter()
     for task in asyncio.tasks.all_tasks(loop):
-        frames = [frame for frame in _frames(task) if not frame.f_code.co_filename.startswith(_LIBRARIES)]
+        frames = [frame for frame in frames_of(task) if not frame.f_code.co_filename.startswith(_LIBRARIES)]
         if frames:
             process = process_of(task)
             machine = "the story" if process is loop.harness else process.name.rpartition(".")[0]
@@ -147,7 +175,7 @@ def waiting_tasks(loop: VirtualLoop) -> list[str]:
     return lines if len(lines) <= _TASKS_SHOWN else [*lines[:_TASKS_SHOWN], "..."]
 
 
-def _frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+def frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
     """The frames of a task's coroutines, outermost first. ``Task.get_stack`` has only that one."""
     coroutine: object = task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:

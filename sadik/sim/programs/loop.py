@@ -10,14 +10,17 @@ import socket
 import sys
 import warnings
 from asyncio import all_tasks
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from traceback import walk_tb
 from typing import Any, Final
 
-from sadik.sim.programs.failures import assertion_in, is_dropping_errors
+from sadik.sim.programs import failures
+from sadik.sim.programs.abandoning import breaking_endless_loops, waited_in_except_block
 from sadik.sim.programs.network import ProgramNetwork, SimulatedSocket
 from sadik.sim.runtime.loop import (
     PROCESS,
     Abandoned,
+    Process,
     SimTask,
     SimulationError,
     VirtualLoop,
@@ -50,13 +53,17 @@ class ProgramTask[T](SimTask[T]):
         return not self.done() and super().cancel(msg)
 
     def exception(self) -> BaseException | None:
-        error = super().exception()
-        if (assertion := assertion_in(error)) and is_dropping_errors(sys._getframe(1)):
-            assertion.add_note(
-                "gather or shield would have dropped this assertion, because it had already ended"
-            )
-            self.get_loop().call_exception_handler({"exception": assertion})
-        return error
+        """Retrieve the error, unless it is unexpected and the caller is a ``gather`` that drops it."""
+        error = self._exception
+        if error is not None and (gather := failures.finished_gather(sys._getframe(1))) is not None:
+            if assertion := failures.assertion_in(error):
+                assertion.add_note("gather would have dropped this assertion, because it had already ended")
+                self.get_loop().call_exception_handler({"exception": assertion})
+            # A program that catches the first error of a gather expects more of the same class.
+            elif failures.is_unexpected(error) and type(error) is not type(gather._exception):
+                error.add_note("gather had already ended; with return_exceptions=True it returns all errors")
+                return error
+        return super().exception()
 
 
 class _ListeningSocket(SimulatedSocket):
@@ -74,6 +81,7 @@ class ProgramLoop(VirtualLoop):
 
     Attributes:
         failed: Gets the first such error as its result.
+        errors_in_cleanup: The unexpected errors that were still propagating through a cleanup at the end.
         run_node: The hook through which ``open_node`` runs a node on a simulated machine.
         streams: The network.
         supervisor: The task that waits for the story's end.
@@ -87,6 +95,41 @@ class ProgramLoop(VirtualLoop):
     def __init__(self, rng: random.Random) -> None:
         super().__init__(rng)
         self.failed: asyncio.Future[BaseException] = self.create_future()
+        self.errors_in_cleanup: list[BaseException] = []
+        self._programs: set[Process] = set()
+        self._exiting: set[Process] = set()
+
+    # Programs.
+
+    async def run_main(self, program: Callable[[], Awaitable[object]]) -> None:
+        """Run a program as ``asyncio.run`` would, and cancel its remaining tasks when it ends."""
+        self._programs.add(process := PROCESS.get())
+        try:
+            await program()
+        except SystemExit as end:
+            if end.code:
+                raise
+        except asyncio.CancelledError:
+            if process not in self._exiting:
+                raise
+        tasks = self.own_tasks() - {asyncio.current_task()}
+        self._begin_exit(process, tasks)
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def _report(self, process: Process, callback: Any, error: BaseException) -> None:
+        """``sys.exit(0)`` in any task or callback of a program ends only that program."""
+        if failures.is_clean_exit(error) and process in self._programs:
+            self._begin_exit(process, {task for task in all_tasks(self) if process_of(task) is process})
+        else:
+            super()._report(process, callback, error)
+
+    def _begin_exit(self, process: Process, tasks: set[asyncio.Task[Any]]) -> None:
+        """Cancel the tasks of a program only once, because a second time would interrupt their cleanup."""
+        if process not in self._exiting:
+            self._exiting.add(process)
+            for task in sorted(tasks, key=hash):
+                task.cancel()
 
     # Errors.
 
@@ -97,23 +140,34 @@ class ProgramLoop(VirtualLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Fail the run, even if the program has set a handler that would only log the error."""
         error = context.get("exception") or SimulationError(context["message"])
+        # asyncio logs the error of a shielded future whose caller no longer waits.
+        if context.get("message", "").endswith("in shielded future") and failures.can_faults_cause(error):
+            return
         # Some versions of ``start_server`` report each cancelled handler. Cleanups fail after the run's end.
-        if not (isinstance(error, asyncio.CancelledError) or self._ended):
+        if not (isinstance(error, asyncio.CancelledError) or failures.is_clean_exit(error) or self._ended):
             self.fail(error)
 
     def abandon(self) -> None:
         # Interrupted cleanups leave open connections, and coroutines that are never awaited.
         with warnings.catch_warnings(action="ignore"):
-            super().abandon()
+            with breaking_endless_loops():
+                super().abandon()
             self.streams.release_protocols()
             gc.collect(0)
 
-    def _on_abandoned(self, thrown: Abandoned) -> None:
-        if assertion := assertion_in(thrown.__context__):
+    def _abandon_task(self, task: SimTask[Any]) -> Abandoned:
+        lines = {frame: frame.f_lineno for frame in failures.frames_of(task)}
+        thrown = super()._abandon_task(task)
+        # Only the traceback has the frames of async generators.
+        error, lines = thrown.__context__, dict(walk_tb(thrown.__traceback__)) | lines
+        if assertion := failures.assertion_in(error):
             assertion.add_note(
                 "its task was still in a `finally` or `except` block when its process or the story ended"
             )
             self.fail(assertion)
+        elif error is not None and failures.is_unexpected(error) and not waited_in_except_block(error, lines):
+            self.errors_in_cleanup.append(error)
+        return thrown
 
     def create_task(self, coro: Any, **options: Any) -> SimTask[Any]:
         task = super().create_task(coro, **options)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -57,6 +58,13 @@ class Machines:
         has_sites = len({known.site for known in machines} - {""}) > 1
         setup.nodes, setup.sites = tuple(nodes), tuple(nodes.values()) if has_sites else ()
         setup.programs = {known.name: known.site for known in machines if not known.has_node}
+        for name in sorted({machine.name, site} & self.by_name.keys()):
+            if len(self.matching([name])) > 1:
+                warnings.warn(
+                    f"{name!r} is the name of both a machine and a site, so a fault that is aimed at it "
+                    "affects that machine and all machines at the site",
+                    stacklevel=1,
+                )
         self.on_change()
 
     def _add(self, name: str, host: str) -> ProgramMachine:

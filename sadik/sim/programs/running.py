@@ -94,6 +94,12 @@ def simulate[Result](
     if error is None:
         for what, reason in world._arguments_without_effect():
             warn_of_no_effect(what, reason)
+        for pending in world._loop.errors_in_cleanup[:1]:
+            warnings.warn(
+                f"the run with seed={seed} may have failed: a task was still cleaning up after this error "
+                f"when its process or the story ended\n{''.join(traceback.format_exception(pending))}",
+                stacklevel=2,
+            )
         return cast("Result", outcome.result)
     error.sadik_history = world.history  # type: ignore[attr-defined]
     title = world.history.setup.title
@@ -146,7 +152,9 @@ async def _supervise(
     if task.done() and raised is None and not loop.failed.done():
         # A program that the story has just started has not run yet.
         await loop.finish_instant()
-    unretrieved = failures.unretrieved(loop, new_objects())
+    found = failures.asyncio_objects(loop, new_objects())
+    unretrieved = failures.unretrieved(loop, found)
+    loop.errors_in_cleanup += filter(failures.is_unexpected, failures.held_by_groups(found))
     if error := (loop.failed.result() if loop.failed.done() else raised):
         outcome.error, outcome.failed_s = error, loop.now_s
         # A task that has failed earlier may be the cause.

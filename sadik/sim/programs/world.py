@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
@@ -124,7 +123,7 @@ class World:
 
         async def run_program() -> None:
             machine.report_ready()
-            await _run_main(self._loop, program)
+            await self._loop.run_main(program)
             machine.program = None
 
         machine.program = run_program
@@ -246,19 +245,6 @@ class World:
             yield "random_faults", "no node or program has started"
         for label in sorted({*(selection.only or ())} - selection.struck.keys()):
             yield f"only_faults={label!r}", "no such random fault has struck"
-
-
-async def _run_main(loop: ProgramLoop, program: Program) -> None:
-    """Run a program as ``asyncio.run`` would, which finally cancels its remaining tasks."""
-    try:
-        await program()
-    except SystemExit as end:
-        if end.code:
-            raise
-    if tasks := loop.own_tasks() - {asyncio.current_task()}:
-        for task in sorted(tasks, key=hash):
-            task.cancel()
-        await asyncio.wait(tasks)
 
 
 def _name_of(target: Target) -> str:

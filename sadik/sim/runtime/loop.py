@@ -126,11 +126,12 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         self._retain_dead_tasks(all_tasks(self))
         self._drop_callbacks()
         for task in self._dead_tasks:
-            self._on_abandoned(_unwind(task.get_coro()))
+            self._abandon_task(task)
         self._dead_tasks.clear()
 
-    def _on_abandoned(self, thrown: Abandoned) -> None:
-        """Called for each abandoned task. ``thrown.__context__`` is any error that it was handling."""
+    def _abandon_task(self, task: SimTask[Any]) -> Abandoned:
+        """End a task. The ``__context__`` of the result is any error that the task was handling."""
+        return _unwind(task.get_coro())
 
     def _retain_dead_tasks(self, tasks: Any) -> None:
         for task in sorted(tasks, key=hash):
@@ -146,7 +147,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         """Close a dropped async generator. asyncio's own hook expects to be called from any thread."""
         self.call_soon(lambda: self.create_task(generator.aclose()))
 
-    def _report(self, callback: Any, error: BaseException) -> None:
+    def _report(self, process: Process, callback: Any, error: BaseException) -> None:
         if isinstance(error, (SystemExit, KeyboardInterrupt, SimulationError)):
             raise error
         what = getattr(callback, "__qualname__", repr(callback))

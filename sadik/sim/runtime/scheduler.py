@@ -235,7 +235,7 @@ class Scheduler(ABC):
                     else:
                         handle.context.run(handle.callback)
                 except BaseException as error:  # noqa: BLE001  (as asyncio does)
-                    self._report(handle.callback, error)
+                    self._report(process, handle.callback, error)
                 del handle
 
     def _advance_time(self) -> None:
@@ -255,5 +255,5 @@ class Scheduler(ABC):
             raise SimulationError("deadlock: all tasks are waiting, and no timer is pending")
 
     @abstractmethod
-    def _report(self, callback: Any, error: BaseException) -> None:
+    def _report(self, process: Process, callback: Any, error: BaseException) -> None:
         """Handle an exception of a callback. Raising it ends the run."""

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import logging
 import sys
 import time
-from contextlib import nullcontext, suppress
+import warnings
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 
 import pytest
+from aiohttp import web
 
-from sadik.errors import Unavailable
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.embedded import open_node
 from sadik.sim.programs import SimulationError, simulate
 from tests.sim.programs.clusters import simulated
@@ -148,6 +151,13 @@ async def after_another_error():
     await asyncio.sleep(100)
 
 
+async def after_another_error_and_collected():
+    tasks = [asyncio.create_task(work) for work in (refused(), watchdog())]
+    with suppress(ConnectionError):
+        await asyncio.gather(*tasks)
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def shielded_from_a_timeout():
     with suppress(TimeoutError):
         await asyncio.wait_for(asyncio.shield(watchdog()), 0.5)
@@ -156,7 +166,11 @@ async def shielded_from_a_timeout():
 
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize(
-    "program", [cleaning_up, in_a_group_that_cleans_up, after_another_error, shielded_from_a_timeout]
+    "program",
+    [
+        *(cleaning_up, in_a_group_that_cleans_up, shielded_from_a_timeout),
+        *(after_another_error, after_another_error_and_collected),
+    ],
 )
 def test_an_assertion_that_is_delayed_or_dropped_fails_the_run(program, crashes):
     async def story(world):
@@ -167,6 +181,182 @@ def test_an_assertion_that_is_delayed_or_dropped_fails_the_run(program, crashes)
 
     with pytest.raises(AssertionError, match="two leaders"):
         simulate(story)
+
+
+async def failing(error, after_s):
+    await asyncio.sleep(after_s)
+    raise error
+
+
+@pytest.mark.parametrize(
+    ("later", "is_retrieved", "fails"),
+    [
+        (ZeroDivisionError, False, True),
+        (ZeroDivisionError, True, False),
+        (KeyError, False, False),
+        (ConnectionResetError, False, False),
+    ],
+)
+def test_an_error_that_gather_drops_fails_the_run_unless_the_program_expects_its_kind(
+    later, is_retrieved, fails
+):
+    async def story(world):
+        task = asyncio.create_task(failing(later, 2))
+        with suppress(KeyError):
+            await asyncio.gather(failing(KeyError, 1), task)
+        await asyncio.sleep(5)
+        if is_retrieved:
+            assert isinstance(task.exception(), later)
+
+    with pytest.raises(later) if fails else nullcontext():
+        simulate(story)
+
+
+def test_an_invalid_request_that_gather_drops_fails_the_run():
+    async def down():
+        raise ConnectionResetError
+
+    async def story(world):
+        async with open_node("a", partitions=16) as node:
+            with suppress(ConnectionError):
+                await asyncio.gather(down(), node.put(b"key", 5))
+
+    with pytest.raises(InvalidRequest):
+        simulate(story)
+
+
+@pytest.mark.parametrize("error", [ZeroDivisionError, ConnectionResetError])
+def test_the_error_of_an_abandoned_shield_fails_the_run_unless_faults_can_cause_it(error):
+    async def story(world):
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(failing(error, 2)), 1)
+        await asyncio.sleep(5)
+
+    with pytest.raises(error) if error is ZeroDivisionError else nullcontext():
+        simulate(story)
+
+
+async def in_finally(error):
+    try:
+        await failing(error, 1)
+    finally:
+        await asyncio.sleep(100)
+
+
+async def in_a_context_manager(error):
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(asyncio.sleep, 100)
+        await failing(error, 1)
+
+
+async def in_a_task_group(error):
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(failing(error, 0.5))
+        tasks.create_task(in_finally(error))
+
+
+async def in_except(error):
+    try:
+        await failing(error, 1)
+    except error:
+        await asyncio.sleep(100)
+
+
+async def in_except_that_raises(error):
+    try:
+        await failing(error, 1)
+    except BaseException:
+        await asyncio.sleep(100)
+        raise
+
+
+async def in_except_of_another_error(error):
+    try:
+        await failing(KeyError, 1)
+    except KeyError:
+        try:
+            await failing(error, 1)
+        finally:
+            await asyncio.sleep(100)
+
+
+async def in_except_of_a_generator(error):
+    @asynccontextmanager
+    async def backing_off():
+        try:
+            yield
+        except error:
+            await asyncio.sleep(100)
+
+    async with backing_off():
+        await failing(error, 1)
+
+
+PROPAGATING = (
+    *(in_finally, in_a_context_manager, in_a_task_group),
+    *(in_except_that_raises, in_except_of_another_error),
+)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("error", [ZeroDivisionError, ConnectionResetError])
+@pytest.mark.parametrize("program", [*PROPAGATING, in_except, in_except_of_a_generator])
+def test_an_error_that_waits_for_a_cleanup_at_the_end_gives_a_warning(program, error, crashes):
+    async def story(world):
+        world.start("shop", lambda: program(error))
+        await asyncio.sleep(5)
+        if crashes:
+            world.crash("shop")
+
+    with warnings.catch_warnings(record=True, action="always") as given:
+        simulate(story, seed=3)
+    texts = [str(warning.message) for warning in given]
+    assert len(texts) == (error is ZeroDivisionError and program in PROPAGATING)
+    assert all("ZeroDivisionError" in text and "seed=3" in text and __file__ in text for text in texts)
+
+
+async def poll():
+    for _ in itertools.count():
+        with suppress(BaseException):
+            await asyncio.sleep(1)
+
+
+async def polling_again():
+    while True:
+        with suppress(BaseException):
+            await poll()
+
+
+async def polling_in_a_cleanup():
+    try:
+        await asyncio.sleep(100)
+    finally:
+        await poll()
+
+
+async def polling_in_a_generator():
+    async def events():
+        while True:
+            with suppress(BaseException):
+                await asyncio.sleep(100)
+                yield
+
+    await anext(events())
+
+
+@pytest.mark.timeout(60, method="thread")
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("program", [polling_again, polling_in_a_cleanup, polling_in_a_generator])
+def test_a_task_that_catches_every_error_ends_with_the_run(program, crashes):
+    async def story(world):
+        world.start("shop", program)
+        await asyncio.sleep(5)
+        if crashes:
+            world.crash("shop")
+        return "done"
+
+    assert simulate(story) == "done"
+    gc.collect()
 
 
 async def refused():
@@ -227,7 +417,9 @@ def test_a_program_runs_although_the_story_ends_at_once():
             simulate(story, seed=seed)
 
 
-@pytest.mark.parametrize("end", ["return", "exit", "cancel all tasks"])
+@pytest.mark.parametrize(
+    "end", ["return", "exit", "exit in a task", "exit in a callback", "cancel all tasks"]
+)
 def test_a_program_that_ends_cancels_only_its_own_tasks(end):
     async def background(name):
         try:
@@ -240,6 +432,14 @@ def test_a_program_that_ends_cancels_only_its_own_tasks(end):
         await asyncio.sleep(1)
         if end == "exit":
             sys.exit(0)
+        if end == "exit in a task":
+            try:
+                await asyncio.create_task(failing(SystemExit, 1))
+            finally:
+                await asyncio.wait([task])
+        if end == "exit in a callback":
+            asyncio.get_running_loop().call_later(1, sys.exit, 0)
+            await task
         if end == "cancel all tasks":
             assert asyncio.all_tasks() == {task, asyncio.current_task()}
             task.cancel()
@@ -252,6 +452,41 @@ def test_a_program_that_ends_cancels_only_its_own_tasks(end):
 
     ended = []
     assert simulate(story) == ["own"]
+
+
+@pytest.mark.parametrize("server", ["asyncio", "aiohttp"])
+def test_the_handler_of_a_request_may_exit(server):
+    async def handle(*request):
+        sys.exit(0)
+
+    async def program():
+        if server == "asyncio":
+            await asyncio.start_server(handle, port=80)
+        else:
+            await (runner := web.ServerRunner(web.Server(handle))).setup()
+            await web.TCPSite(runner, port=80).start()
+        await asyncio.Event().wait()
+
+    async def story(world):
+        world.start("shop", program)
+        await asyncio.sleep(1)
+        _, writer = await asyncio.open_connection("shop", 80)
+        writer.write(b"GET /quit HTTP/1.0\r\n\r\n")
+        await asyncio.sleep(1)
+        writer.close()
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("shop", 80)
+
+    simulate(story)
+
+
+def test_an_exit_status_other_than_0_fails_the_run():
+    async def story(world):
+        world.start("shop", lambda: asyncio.gather(failing(SystemExit(3), 1)))
+        await asyncio.sleep(5)
+
+    with pytest.raises(SystemExit, match="3"):
+        simulate(story)
 
 
 def test_a_run_file_that_cannot_be_written_is_refused_before_the_run(tmp_path):
@@ -324,3 +559,14 @@ async def calling(world, call):
 def test_an_argument_without_effect_gives_a_warning(story, options, text):
     with pytest.warns(UserWarning, match=text):
         simulate(story, **options)
+
+
+@pytest.mark.parametrize("sites", [("ams", "ams"), ("ams", "nyc"), ("nyc", "ams")])
+def test_a_name_that_means_a_machine_and_others_at_a_site_gives_a_warning(sites):
+    async def story(world):
+        for name, site in zip(("ams", "other"), sites, strict=True):
+            world.start(name, asyncio.Event().wait, site=site)
+
+    is_ambiguous = sites[1] == "ams"
+    with pytest.warns(UserWarning, match="both a machine and a site") if is_ambiguous else nullcontext():
+        simulate(story)
