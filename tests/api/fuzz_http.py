@@ -307,11 +307,10 @@ class Bench(logging.Handler):
                 if transport.reading or transport.closing:
                     break
                 await asyncio.sleep(0)
-            if transport.closing:
-                break
             # An unread request body leaves reading paused; a real socket would hold back the rest, too.
-            if transport.reading:
-                connection.data_received(piece)
+            if transport.closing or not transport.reading:
+                break
+            connection.data_received(piece)
             if len(hostile.pieces) < 10:
                 await asyncio.sleep(0)
         for _ in range(12):
