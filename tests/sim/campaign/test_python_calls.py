@@ -168,6 +168,15 @@ async def test_failed_second_update_has_an_unknown_outcome_and_bugs_propagate(er
     assert getattr(caught.value, "maybe_applied", True)
 
 
+@in_virtual_time
+async def test_example_of_a_queue_waits_through_the_empty_pages_of_an_outage():
+    async def pages():
+        for page in ([], [], [b"x"], [b"y"]):
+            yield page
+
+    assert await python_examples._first(pages()) == [b"x"]
+
+
 def test_example_is_named_after_its_methods():
     assert {"_put", "counter.add"} <= {*map(str, python_examples.PYTHON_EXAMPLES)}
 

@@ -96,10 +96,12 @@ async def _update_twice(client: Client, key: str, _: str) -> list[Any]:
 
 
 async def _first(jobs: Any) -> object:
-    """Take the first job of a queue, or its first page."""
+    """Take the first job of a queue, or its first page with a job. An outage yields empty pages."""
     try:
         async with aclosing(jobs), asyncio.timeout(_QUEUE_WAIT_S):
-            return await anext(jobs)
+            while not (item := await anext(jobs)):
+                pass
+            return item
     except TimeoutError:
         raise Unavailable("timed out waiting for a job", maybe_applied=True) from None
 
