@@ -67,7 +67,7 @@ def test_a_short_torture_of_a_strongly_consistent_bucket_finds_nothing(tmp_path:
 def test_a_short_trial_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
     text = torture(tmp_path, "--laws", "--minutes", "0.1", "--acts", "2")
     assert "0 violations" in text
-    assert "checked: reads" in text
+    assert re.search(r"^checked: .*reads [1-9]", text, re.MULTILINE)
 
 
 def test_workloads_with_the_same_keys_never_share_a_bucket():
@@ -82,7 +82,7 @@ def test_an_hour_of_the_campaign_breaks_no_law(tmp_path: Path, capsys: pytest.Ca
     text = torture(tmp_path, "--laws", "--minutes", "60")
     with capsys.disabled():
         print(f"\n{text}")
-    assert "checked: reads" in text
+    assert re.search(r"^checked: .*reads [1-9]", text, re.MULTILINE)
 
 
 @pytest.mark.torture
