@@ -220,7 +220,8 @@ def test_deaths_in_any_order_lose_nothing(tmp_path: Path) -> None:
                 victim.start()
                 cluster.wait_ready()
         keys = load.acknowledged()
-        wait_equal(cluster, sample(keys, 300))
+        # The load has no rate limit and each node soon dies again, so half a million hints can remain.
+        wait_equal(cluster, sample(keys, 300), timeout_s=120)
         for node in cluster.nodes:
             assert missing(node, keys) == []
         assert repair_all(cluster) <= 2 * 12 * 6 * 8
