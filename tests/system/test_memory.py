@@ -58,7 +58,7 @@ def check_full_node_degrades_gracefully(node: ClusterNode) -> None:
     [
         ("--memory-max 72mb", 1),
         ("--memory-max 72Mi --engine memory", 4000),
-        pytest.param("--memory-max 128m --processes 2 --process-ports 0", 1, marks=pytest.mark.torture),
+        pytest.param("--memory-max 144m --processes 2 --process-ports 0", 1, marks=pytest.mark.torture),
     ],
 )
 def test_a_node_at_its_memory_limit_degrades_gracefully(
@@ -85,12 +85,19 @@ def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
 
 @pytest.mark.torture
 def test_deletes_free_memory_once_their_tombstones_are_purged(tmp_path: Path) -> None:
-    with running(tmp_path, ["--memory-max", "72mb"]) as node:
+    """Half of the keys are deleted, which must free a third of the memory that all of them took."""
+
+    def used_bytes() -> float:
+        return float(get(node, "/metrics").split("\nsadik_memory_bytes ")[1].split()[0])
+
+    with running(tmp_path, ["--memory-max", "80mb"]) as node:
+        idle = used_bytes()
         fill(node)
+        full = used_bytes()
         for number in range(int(node.command(b"DBSIZE")[1:]) // 1000):
             node.command(b"DEL", *(b"%06d:%d" % (number, at) for at in range(500)))
         deadline = time.monotonic() + 300
-        while float(get(node, "/metrics").split("\nsadik_memory_bytes ")[1].split()[0]) > 65 << 20:
+        while used_bytes() > full - (full - idle) / 3:
             assert time.monotonic() < deadline
             time.sleep(1)
         for number in range(100):
