@@ -31,8 +31,6 @@ _CREDIT_NS: Final = 100_000_000
 """Time spent waiting for a disk or another node counts as a rest, up to this length."""
 _TIMER_NS: Final = 1_000_000
 """The resolution of the event loop's timers. Shorter rests accumulate until they reach it."""
-_REPLY_S_MAX: Final = 30.0
-"""The longest rest before the reply to another node's request."""
 _POLL_NS: Final = 1_000_000_000
 """The interval at which a long rest checks whether the rate limit has changed."""
 
@@ -138,10 +136,10 @@ class Throttle:
         earliest_start_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS
         self._due_ns = max(self._due_ns, earliest_start_ns) + int(period_ns)
 
-    async def rest_before_reply(self) -> None:
-        """Rest for the work so far, but not so long that the caller times out. The remainder is deferred."""
+    async def rest_before_reply(self, timeout_ms: int = 60_000) -> None:
+        """Rest for the work so far, but for at most half the caller's timeout. The remainder is deferred."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_REPLY_S_MAX):
+            async with asyncio.timeout(timeout_ms / 2000):
                 await self.rest()
 
     async def rest(self, worked_ns: int = 0, bytes_moved: int = 0) -> None:

@@ -244,6 +244,7 @@ class PartitionCleanup:
             try:
                 is_stored |= await self._hand_to(node, page, fingerprints, layout_mark)
             except (ProtocolError, Unavailable) as error:
+                self._work.restart()
                 failed.add(node)
                 log.info("handoff to node %s failed: %s", node, error)
                 if len(self.progress.errors) < ERRORS_KEPT:

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from sadik.comms.messages import REPLY, Kind, encode
-from sadik.errors import StorageFull
+from sadik.errors import StorageFull, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.repair.anti_entropy.messages import Flags
+from sadik.node.throttle import Throttle, ThrottleController
 from sadik.sim.runtime.outside import SeededEntropy
+from tests.clocks import HandClock
 from tests.node.cluster import Cluster, run
 from tests.node.rebalancing.scenarios import KEYS, TWO, fill, missing
 
@@ -321,5 +324,27 @@ def test_a_corrupt_record_of_a_strongly_consistent_bucket_stays() -> None:
                 cluster.disks["n3"].flip(engine._log.segments[found.segment].path, found.offset + 60)
             assert await former.give() == set(former.owners)
             assert [entry.digest for entry in engine.entries(strong + other)] == [strong]
+
+    run(scenario())
+
+
+def test_the_wait_for_a_failed_handoff_does_not_count_as_work() -> None:
+    """All rebalancing on the node would rest for up to 40 times as long."""
+
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await fill(cluster, range(KEYS))
+            former, clock = FormerReplica(cluster, "n3"), HandClock()
+            former.copy_from_owners()
+            controller = ThrottleController(clock, lambda: 0)
+            former.partition_cleanup._work = cleanup._WorkTimer(clock, Throttle(controller))
+
+            async def time_out(*arguments: Any, **options: Any) -> bytes:
+                clock.now_ms += cleanup.CALL_TIMEOUT_MS
+                raise Unavailable("no answer")
+
+            former.partition_cleanup._peers = SimpleNamespace(call=time_out, is_up=lambda node: True)
+            assert await former.give() != set(former.owners)
+            assert controller.worked_ns == 0
 
     run(scenario())

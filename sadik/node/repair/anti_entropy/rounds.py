@@ -36,7 +36,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
@@ -529,24 +530,24 @@ class AntiEntropy(BackgroundWorker):
         self._resumed_ns = self._clock.monotonic_ns()
 
     async def _call(self, node: NodeId, payload: bytes, layout: int | None = None) -> bytes:
-        await self._rest()
-        if layout is not None:
-            self._check_layout(layout)
-        self._round.bytes_sent += len(payload)
-        reply = await self._peers.call(node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
+        async with self._throttled_wait():
+            if layout is not None:
+                self._check_layout(layout)
+            self._round.bytes_sent += len(payload)
+            reply = await self._peers.call(
+                node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
+            )
         self._round.bytes_received += len(reply)
-        self._resumed_ns = self._clock.monotonic_ns()
         return reply
 
     async def _push_items(self, node: NodeId, items: Sequence[Item]) -> bytes:
-        await self._rest()
-        statuses = await self._push(node, items, "exchange")
+        async with self._throttled_wait():
+            statuses = await self._push(node, items, "exchange")
         self._round.bytes_sent += sum(len(name) + len(stored) for _, name, stored in items)
-        self._resumed_ns = self._clock.monotonic_ns()
         return statuses
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        await self._throttle.rest()
+        await self._throttle.rest_before_reply(CALL_TIMEOUT_MS)
         request = messages.decode_exchange_request(payload)
         if isinstance(request, messages.Roots | messages.Nodes):
             await wait_for_flushes(self._local_replica.trees)
@@ -566,8 +567,14 @@ class AntiEntropy(BackgroundWorker):
         await asyncio.sleep(self._pause_s)
         self._resumed_ns = self._clock.monotonic_ns()
 
-    async def _rest(self) -> None:
+    @asynccontextmanager
+    async def _throttled_wait(self) -> AsyncIterator[None]:
+        """Rest for the work so far. The block waits for a peer, which is no work even if it fails."""
         await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns)
+        try:
+            yield
+        finally:
+            self._resumed_ns = self._clock.monotonic_ns()
 
     async def _record_failure_of(self, node: NodeId, work: Awaitable[None]) -> None:
         """Await an exchange, and record its failure instead of raising it."""
@@ -577,6 +584,8 @@ class AntiEntropy(BackgroundWorker):
             # Catch everything, because a dead loop would silently end anti-entropy.
             self._failures += 1
             self._leave_out(node, str(error))
+            # The bulk copier may have waited long before it failed.
+            self._resumed_ns = self._clock.monotonic_ns()
             bug = None if isinstance(error, SadikError) else error
             log.warning("anti-entropy with node %s failed: %s", node, error, exc_info=bug)
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
+from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, SadikError, StorageFull, Unavailable
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.repair.anti_entropy.partners import shared_partitions
-from sadik.node.repair.anti_entropy.rounds import ERRORS_KEPT
+from sadik.node.repair.anti_entropy.rounds import CALL_TIMEOUT_MS, ERRORS_KEPT
 from tests.members.layouts import layout_of, nodes_of
+from tests.network import in_virtual_time
 from tests.node.exchange_sides import (
     ExchangeCluster,
     run,
@@ -260,3 +262,32 @@ def test_shared_partitions_are_those_where_both_are_primaries() -> None:
         partition for partition in range(64) if {first, second} <= set(view.preference(partition, 3))
     ]
     assert 0 < len(shared) < 64
+
+
+@in_virtual_time
+async def test_the_wait_for_a_failed_call_does_not_count_as_work() -> None:
+    """The node would rest for up to 40 times as long, and answer no exchange meanwhile."""
+    cluster = ExchangeCluster()
+    first, second, third = cluster.names
+    service = cluster.services[first]
+
+    def time_out(node: NodeId) -> None:
+        if node == second:
+            service._clock.now_ms += CALL_TIMEOUT_MS
+            raise Unavailable("no answer")
+
+    cluster.on_call = time_out
+    service.start()
+    await cluster.repair(first)
+    await cluster.stop()
+    assert {(first, second), (first, third)} <= {*cluster.calls}
+    assert service._throttle._controller.worked_ns == 0
+
+
+@in_virtual_time
+async def test_a_node_that_rests_for_long_answers_before_its_peer_times_out() -> None:
+    cluster = ExchangeCluster()
+    first, second, _ = cluster.names
+    cluster.services[second]._throttle.pause(100 * CALL_TIMEOUT_MS * 1_000_000)
+    async with asyncio.timeout(CALL_TIMEOUT_MS / 1000):
+        assert await cluster.handlers[second](first, encode(cluster.services[first].begin()))
