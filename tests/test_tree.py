@@ -392,6 +392,7 @@ def may_touch_outside(path: Path, module: str) -> bool:
         # The simulator imports these in order to replace them, or to keep them out of simulations.
         or (name_of(path) == "sim/runtime/loop.py" and module in ("socket", "threading"))
         or (name_of(path) == "sim/programs/interpreter.py" and module in ("time", "threading"))
+        or (name_of(path) == "sim/programs/abandoning.py" and module == "threading")
         or (name_of(path) in ("sim/programs/loop.py", "sim/programs/network.py") and module == "socket")
         # An engine's sync must work on a real thread.
         or (name_of(path) == "testing/suites/engine.py" and module == "concurrent")
