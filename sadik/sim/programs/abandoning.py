@@ -48,9 +48,10 @@ def breaking_endless_loops() -> Iterator[None]:
 
 
 def waited_in_except_block(error: BaseException, lines: Mapping[FrameType, int]) -> bool:
-    """Whether a task waited in an ``except`` block that has caught an error and does not end with ``raise``.
+    """Return True if the task had caught ``error``, and was waiting inside that ``except`` block.
 
-    Python has the same state in a ``finally`` block, so only the source tells them apart.
+    A block that ends with ``raise`` does not count. This function parses the source, because Python's
+    exception state is the same in an ``except`` block and in a ``finally`` block.
 
     Args:
         lines: The line at which each frame of the task waited.

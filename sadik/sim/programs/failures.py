@@ -60,9 +60,9 @@ def is_clean_exit(error: BaseException | None) -> bool:
 
 
 def is_unexpected(error: BaseException) -> bool:
-    """Whether an error is the program's concern, and faults cannot cause it.
+    """Return True if faults cannot cause an error, and its traceback has a frame outside the nodes' code.
 
-    A node handles errors of many classes in its own tasks, so these count only once they leave the node.
+    The traceback matters because a node raises and handles errors of many classes in its own tasks.
     """
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
     is_outside_node = any(
