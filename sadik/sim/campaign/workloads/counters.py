@@ -22,6 +22,8 @@ _COUNTERS: Final[dict[str, tuple[Words, Words]]] = {
     **{key: (("INCR", key), ("GET", key)) for key in map("id:{}".format, range(6))},
 }
 """The increment and the read of each counter."""
+_RACES_PER_STEP: Final = 10
+"""A reset and its increment both miss the concurrent write in only one of several hundred races."""
 _HIT: Final = "local n = redis.call('incr', KEYS[1]) redis.call('pexpire', KEYS[1], ARGV[1]) return n"
 _TAKE_FIELD: Final = (
     "local n = redis.call('hget', KEYS[1], 'field') redis.call('hset', KEYS[1], 'field', 0) return n"
@@ -43,7 +45,7 @@ class Counters(Workload):
             self.repeat(self._count, 0.15),
             self.repeat(self._count_everywhere, 0.8),
             self.repeat(self._reset, 0.2),
-            self.repeat(self._collect, 0.3),
+            self.repeat(self._collect_several, 0.3),
         ]
 
     async def _reset(self, client: Client) -> None:
@@ -61,6 +63,10 @@ class Counters(Workload):
         if self._is_within_reach(write, increment, read) and not is_explained:
             self.report_disorder("no serial order explains these replies", write, increment, read)
 
+    async def _collect_several(self, client: Client) -> None:
+        for _ in range(_RACES_PER_STEP):
+            await self._collect(client)
+
     async def _collect(self, client: Client) -> None:
         """Race a blind write against an increment and a reset, which must either return or keep its value."""
         rng, key = self.rng, self.unique("collect:")
@@ -68,6 +74,11 @@ class Counters(Workload):
             return
         prefix, *names = rng.choice([("", key), ("H", key, "field")])
         updates: list[Words] = [(prefix + "INCRBY", *names, 1)]
+        if rng.random() < 0.5:
+            # The race then continues a series of increments, instead of starting one.
+            if not (await self._collector(*updates[0])).done:
+                return
+            await self.wait_for_clocks()
         if rng.random() < 0.3 and not self.may_evict(has_ttl=True):
             updates.append(
                 (prefix + "PEXPIRE", key, LONG_TTL_MS, *(("FIELDS", 1, "field") if prefix else ()))
