@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +13,7 @@ import pytest
 from sadik.sim.campaign.drawing import decode_trial, draw_trial
 from sadik.sim.campaign.simulated import simulate
 from sadik.sim.campaign.verdict import Law
+from sadik.sources import needs_sources
 from tests.mutants import endings, lone_decisions, members, metadata, python_client
 
 SEEDS = range(1, 301)
@@ -50,8 +54,14 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
         (python_client.an_unanswered_write_is_sent_again, Law.HONEST, "python counters", ""),
     ],
 )
-def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):
+def test_a_bug_is_found_within_300_seeds(bug, law, workload, act, request):
     """Seeds without the workload or the act are skipped, which only saves time."""
+    if bug.__module__ == python_client.__name__ and not needs_sources():
+        # The compiled client calls its own functions in C, so they can be replaced only in its source.
+        command = [sys.executable, "-m", "pytest", "-m", "torture", request.node.nodeid]
+        environment = os.environ | {"SADIK_KERNELS": "mixed"}
+        subprocess.run(command, cwd=request.config.rootpath, env=environment, check=True)
+        return
     for plan in map(draw_trial, SEEDS):
         acts = {"", *(act.kind for episode in plan.episodes for act in episode.acts)}
         if act in acts and any(workload in bucket.workloads for bucket in plan.buckets):
