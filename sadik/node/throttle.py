@@ -152,3 +152,27 @@ class Throttle:
             remaining_ns -= _POLL_NS
         # A remainder below the timers' resolution is carried over to the next rest.
         await self._controller.sleep(min(remaining_ns, _POLL_NS) // _TIMER_NS * _TIMER_NS)
+
+
+class WorkTimer:
+    """Measures a task's work since its last wait, for which a throttle then makes it rest."""
+
+    def __init__(self, clock: Clock, throttle: Throttle) -> None:
+        self._clock, self._throttle = clock, throttle
+        self._began_ns = clock.monotonic_ns()
+
+    @property
+    def worked_ns(self) -> int:
+        return self._clock.monotonic_ns() - self._began_ns
+
+    def restart(self) -> None:
+        """Call this after each wait, so that the wait does not count as work."""
+        self._began_ns = self._clock.monotonic_ns()
+
+    def count_at_most(self, worked_ns: int) -> None:
+        """Cap the work so far at ``worked_ns``, after a wait of unknown length."""
+        self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - worked_ns)
+
+    async def rest(self, bytes_moved: int = 0) -> None:
+        await self._throttle.rest(self.worked_ns, bytes_moved)
+        self.restart()

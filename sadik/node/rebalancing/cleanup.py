@@ -41,7 +41,7 @@ from sadik.node.ranges import digest_range
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import STORED, peer_errors_as_unavailable, push
-from sadik.node.throttle import Throttle
+from sadik.node.throttle import Throttle, WorkTimer
 from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
 
 log = logging.getLogger("sadik.moves")
@@ -110,7 +110,7 @@ class PartitionCleanup:
         self._bits = partition_bits
         self._skipped = SkippedSpaces(store.buckets)
         self._peers = peers
-        self._work = _WorkTimer(clock, throttle)
+        self._work = WorkTimer(clock, throttle)
         self._entropy = entropy
         self._layout_mark = layout_mark
         # The mark of the layout for which this node last drew a new actor id.
@@ -303,29 +303,6 @@ class PartitionCleanup:
         self.progress.keys += len(digests)
         self.progress.bytes += (len(page.names) + len(page.values)) * len(digests) // page.taken
         return len(digests)
-
-
-class _WorkTimer:
-    """Measures the work since the last wait, for which the throttle then makes the cleanup rest."""
-
-    def __init__(self, clock: Clock, throttle: Throttle) -> None:
-        self._clock, self._throttle = clock, throttle
-        self._began_ns = 0
-
-    @property
-    def worked_ns(self) -> int:
-        return self._clock.monotonic_ns() - self._began_ns
-
-    def restart(self) -> None:
-        """Call this after each wait, so that the wait does not count as work."""
-        self._began_ns = self._clock.monotonic_ns()
-
-    def count_at_most(self, worked_ns: int) -> None:
-        self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - worked_ns)
-
-    async def rest(self, bytes_moved: int) -> None:
-        await self._throttle.rest(self.worked_ns, bytes_moved)
-        self.restart()
 
 
 def _items(page: PackedScan, chosen: Sequence[int]) -> list[Item]:

@@ -39,7 +39,7 @@ from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import UINT16, Begin, pack
 from sadik.node.repair.anti_entropy.statistics import ExchangeProgress
 from sadik.node.repair.pushes import peer_errors_as_unavailable, push
-from sadik.node.throttle import Throttle
+from sadik.node.throttle import Throttle, WorkTimer
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.moves")
@@ -108,8 +108,7 @@ class PartitionFetcher:
         self._pause_s = pause_ms / 1000
         self._bits = local_replica.trees.partition_bits
         self._progress_store = CopyProgressStore(store.engine, clock)
-        # When a comparison last resumed after a wait. The time since then counts as work for the throttle.
-        self._resumed_ns = 0
+        self._comparison_work = WorkTimer(clock, throttle)
         self._sites: Mapping[NodeId, int] = {}
         self.statistics = FetchStatistics()
         store.buckets.on_resize.subscribe(self._progress_store.discard_comparisons)
@@ -272,7 +271,7 @@ class PartitionFetcher:
                 # A key that clients keep writing may have an older sibling that only the old replica has.
                 merge_busy_keys=True,
             )
-            self._resumed_ns = self._clock.monotonic_ns()
+            self._comparison_work.restart()
             try:
                 await comparison.run(n)
             except (ProtocolError, Unavailable) as error:
@@ -286,24 +285,21 @@ class PartitionFetcher:
             return await self._peers.call(node, kind, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
 
     async def _throttled_exchange_call(self, node: NodeId, payload: bytes) -> bytes:
-        await self._rest(len(payload))
+        await self._comparison_work.rest(len(payload))
         reply = await self._call(node, Kind.EXCHANGE, payload)
-        self._resumed_ns = self._clock.monotonic_ns()
+        self._comparison_work.restart()
         return reply
 
     async def _throttled_push(self, node: NodeId, items: Sequence[Item]) -> bytes:
-        await self._rest(sum(len(stored) for _, _, stored in items))
+        await self._comparison_work.rest(sum(len(stored) for _, _, stored in items))
         with peer_errors_as_unavailable():
             statuses = await push(self._peers, node, items, "exchange")
-        self._resumed_ns = self._clock.monotonic_ns()
+        self._comparison_work.restart()
         return statuses
 
     async def _pause(self) -> None:
         await asyncio.sleep(self._pause_s)
-        self._resumed_ns = self._clock.monotonic_ns()
-
-    async def _rest(self, bytes_moved: int) -> None:
-        await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns, bytes_moved)
+        self._comparison_work.restart()
 
     def _note_failure(self, node: NodeId, error: SadikError) -> None:
         log.info("cannot fetch records from node %s: %s", node, error)

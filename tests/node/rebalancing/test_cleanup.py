@@ -16,7 +16,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.repair.anti_entropy.messages import Flags
-from sadik.node.throttle import Throttle, ThrottleController
+from sadik.node.throttle import Throttle, ThrottleController, WorkTimer
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import HandClock
 from tests.node.cluster import Cluster, run
@@ -337,7 +337,7 @@ def test_the_wait_for_a_failed_handoff_does_not_count_as_work() -> None:
             former, clock = FormerReplica(cluster, "n3"), HandClock()
             former.copy_from_owners()
             controller = ThrottleController(clock, lambda: 0)
-            former.partition_cleanup._work = cleanup._WorkTimer(clock, Throttle(controller))
+            former.partition_cleanup._work = WorkTimer(clock, Throttle(controller))
 
             async def time_out(*arguments: Any, **options: Any) -> bytes:
                 clock.now_ms += cleanup.CALL_TIMEOUT_MS

@@ -64,7 +64,7 @@ from sadik.node.repair.anti_entropy.responder import ExchangeResponder
 from sadik.node.repair.anti_entropy.statistics import ExchangeProgress, ExchangeStatistics
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.unreadable_records import ANY_SPACE, UnreadableRecords
-from sadik.node.throttle import Throttle
+from sadik.node.throttle import Throttle, WorkTimer
 
 log = logging.getLogger("sadik.exchange")
 
@@ -197,8 +197,7 @@ class AntiEntropy(BackgroundWorker):
         # The number of `note_gap` calls, and that number as of the start of the last successful full round.
         self._gaps = self._gaps_filled = 0
         self._gap_buckets: set[bytes] = set()
-        # When the round last resumed after a wait. The time since then counts as work for the throttle.
-        self._resumed_ns = 0
+        self._work = WorkTimer(clock, throttle)
         # When the current round began, if it is an URGENT round of all partitions.
         self._urgent_since_ns: int | None = None
         self._copies = copies
@@ -369,8 +368,9 @@ class AntiEntropy(BackgroundWorker):
         self._round = ExchangeProgress()
         self._has_left_out_nodes = False
         self._errors = []
-        self._resumed_ns = self._clock.monotonic_ns()
-        self._urgent_since_ns = self._resumed_ns if kind is RoundKind.URGENT and partition is None else None
+        self._work.restart()
+        is_urgent_full_round = kind is RoundKind.URGENT and partition is None
+        self._urgent_since_ns = self._clock.monotonic_ns() if is_urgent_full_round else None
         start = _RoundStart(self._view, self._hints.losses, self._gaps, self._failures)
         self.rounds_begun += 1
         try:
@@ -527,7 +527,7 @@ class AntiEntropy(BackgroundWorker):
     def _on_page(self, mark: int) -> None:
         self._check_layout(mark)
         # The bulk copier throttles itself, so its time does not count as work of the round.
-        self._resumed_ns = self._clock.monotonic_ns()
+        self._work.restart()
 
     async def _call(self, node: NodeId, payload: bytes, layout: int | None = None) -> bytes:
         async with self._throttled_wait():
@@ -565,16 +565,16 @@ class AntiEntropy(BackgroundWorker):
 
     async def _pause(self) -> None:
         await asyncio.sleep(self._pause_s)
-        self._resumed_ns = self._clock.monotonic_ns()
+        self._work.restart()
 
     @asynccontextmanager
     async def _throttled_wait(self) -> AsyncIterator[None]:
         """Rest for the work so far. The block waits for a peer, which is no work even if it fails."""
-        await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns)
+        await self._work.rest()
         try:
             yield
         finally:
-            self._resumed_ns = self._clock.monotonic_ns()
+            self._work.restart()
 
     async def _record_failure_of(self, node: NodeId, work: Awaitable[None]) -> None:
         """Await an exchange, and record its failure instead of raising it."""
@@ -585,7 +585,7 @@ class AntiEntropy(BackgroundWorker):
             self._failures += 1
             self._leave_out(node, str(error))
             # The bulk copier may have waited long before it failed.
-            self._resumed_ns = self._clock.monotonic_ns()
+            self._work.restart()
             bug = None if isinstance(error, SadikError) else error
             log.warning("anti-entropy with node %s failed: %s", node, error, exc_info=bug)
 
