@@ -350,3 +350,68 @@ def test_an_increment_supersedes_an_expired_value_that_arrives_late(increment):
         assert await caller("GET", "k") == "1"
 
     run_scenario(scenario)
+
+
+def run_with_fallbacks(scenario: Callable[[Nodes, list[str], list[str]], Awaitable[None]]) -> None:
+    """Run a scenario on five nodes. It gets the primaries and the fallbacks of the key ``k``."""
+
+    async def main() -> None:
+        async with serving(5, "plain") as nodes:
+            preference = nodes.preference(b"k")
+            await scenario(nodes, preference[:3], preference[3:])
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("update", "write", "read"),
+    [
+        ("SET $ stale NX", "SET $ new", "GET $"),
+        ("EVAL FILL 1 $", "SET $ new", "GET $"),
+        ("APPEND $ +; APPEND $ +", "SET $ new", "GET $"),
+        ("SETNX $ old; DELEX $ IFEQ old", "SET $ new", "GET $"),
+        ("SETNX $ stale; EXPIRE $ 100", "SET $ new", "GET $"),
+        ("HSETNX $ f stale", "HSET $ f new", "HGET $ f"),
+    ],
+)
+def test_an_update_at_a_fallback_loses_to_a_blind_write_across_a_network_partition(update, write, read):
+    async def scenario(nodes: Nodes, primaries: list[str], fallbacks: list[str]) -> None:
+        primary, fallback = nodes.caller(primaries[0]), nodes.caller(fallbacks[0])
+        await asyncio.gather(*(nodes.isolate(name, *primaries) for name in fallbacks))
+        await nodes.pass_s(2)
+        await asyncio.gather(send(primary, write, "k"), send(fallback, update, "k", 0.002))
+        await nodes.rest()
+        assert await send(primary, read, "k") == ["new"]
+
+    run_with_fallbacks(scenario)
+
+
+@pytest.mark.parametrize("lead_ms", [0, 400])
+@pytest.mark.parametrize("pause_s", [0.45, 2])
+def test_an_update_at_a_fallback_outranks_a_delete_from_before_the_primaries_failed(lead_ms, pause_s):
+    """The fallback has never seen the tombstone, which may come from a clock that is ahead."""
+
+    async def scenario(nodes: Nodes, primaries: list[str], fallbacks: list[str]) -> None:
+        await nodes.stop(primaries[0])
+        await nodes.restart(primaries[0], offset_ms=lead_ms)
+        await nodes.pass_s(10)
+        await send(nodes.caller(primaries[0]), "SET $ old; DEL $", "k")
+        await nodes.kill(*primaries)
+        await send(nodes.caller(fallbacks[0]), "SET $ new NX", "k", pause_s)
+        await nodes.rest()
+        assert await send(nodes.caller(primaries[0]), "GET $", "k") == ["new"]
+
+    run_with_fallbacks(scenario)
+
+
+def test_an_update_at_a_fallback_fails_if_a_primary_must_store_it():
+    async def scenario(nodes: Nodes, primaries: list[str], fallbacks: list[str]) -> None:
+        fallback = nodes.caller(fallbacks[0])
+        assert not isinstance(await fallback("SADIK.BUCKET", "SET", '{"pw": 1}'), Error)
+        await nodes.rest()
+        await nodes.kill(*primaries)
+        assert isinstance(await fallback("SET", "k", "stale", "NX"), Error)
+        await nodes.rest()
+        assert await fallback("GET", "k") is None
+
+    run_with_fallbacks(scenario)

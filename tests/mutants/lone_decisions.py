@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from sadik.causality.clock import TIMESTAMP_MAX
 from sadik.features.caches.evictor import Evictor
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.resume_guard import ResumeGuard
@@ -38,6 +39,13 @@ def a_flush_needs_no_quorum() -> Iterator[None]:
 def a_takeover_raises_no_fence() -> Iterator[None]:
     """The failed update of an earlier coordinator may outrank the acknowledged ones of the next."""
     with replaced(FencedBackdating, "_set_fence", lambda self, fence, changes: None):
+        yield
+
+
+@contextmanager
+def a_fallback_does_not_backdate() -> Iterator[None]:
+    """An update at a fallback hides a concurrent SET that the primaries have acknowledged."""
+    with replaced(FencedBackdating, "fallback_earliest", lambda self: TIMESTAMP_MAX):
         yield
 
 

@@ -75,8 +75,19 @@ def test_a_bug_is_found_within_300_seeds(bug, law, workload, act, request):
 
 
 @pytest.mark.torture
-def test_a_race_with_an_eviction_is_found_within_30_draws_of_its_plan():
-    plan = decode_trial((REGRESSIONS / "an-increment-races-with-a-set-during-an-eviction.json").read_text())
-    with endings.a_settle_limits_backdating_at_once():
+@pytest.mark.parametrize(
+    ("bug", "law", "name"),
+    [
+        (
+            endings.a_settle_limits_backdating_at_once,
+            Law.ORDER,
+            "an-increment-races-with-a-set-during-an-eviction",
+        ),
+        (lone_decisions.a_fallback_does_not_backdate, Law.KEPT, "an-update-at-a-fallback-races-with-a-set"),
+    ],
+)
+def test_a_rare_race_is_found_within_30_draws_of_its_plan(bug, law, name):
+    plan = decode_trial((REGRESSIONS / f"{name}.json").read_text())
+    with bug():
         verdicts = (simulate(replace(plan, seed=seed)) for seed in range(plan.seed, plan.seed + 30))
-        assert any(law is Law.ORDER for verdict in verdicts for law, _ in verdict.violations)
+        assert any(broken is law for verdict in verdicts for broken, _ in verdict.violations)

@@ -28,7 +28,7 @@ cdef class WriteTimestamps(RecordContainer):
     ) except? 0
     cdef _begin_timestamp_step(self)
     cpdef uint64_t update_earliest(self) except? 0
-    @cython.locals(elements=UsedElements, may_backdate=bint)
+    @cython.locals(elements=UsedElements)
     cdef uint64_t _timestamp_of_key(
         self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
     ) except? 0

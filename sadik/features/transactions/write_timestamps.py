@@ -139,8 +139,7 @@ class WriteTimestamps(RecordContainer):
         # A write to the key of a collection ends its elements, including those of this transaction.
         if kind_of(record) or (elements is not None and elements.records):
             return fresh
-        may_backdate = self.is_dependent and record.is_current and not record.is_foreign
-        if not may_backdate:
+        if not (self.is_dependent and record.is_current):
             return self._shared(known, fresh, may_repeat)
         # Elements may be stored without their head, and a delete must hide them too.
         if deletes and self.store.may_have_elements(self.bucket, record.name):
@@ -155,7 +154,7 @@ class WriteTimestamps(RecordContainer):
         self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool
     ) -> int:
         # Only hash fields have a blind write (HSET) that an update of an element must lose to.
-        if self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
+        if self.is_dependent and record.element_kind == _HASH:
             assert record.parent is not None
             elements = record.parent.collection
             if record.is_current or elements.is_confirmed_or_listed:
@@ -169,6 +168,9 @@ class WriteTimestamps(RecordContainer):
     def _backdated(self, record: Record, known: int, fresh: int) -> int:
         """Return the lowest timestamp above ``known`` that the limits of backdating allow."""
         timestamp = min(fresh, max(known + 1, self.update_earliest()))
+        if record.is_foreign:
+            # A fallback has not seen the primaries' old tombstones, so it must stay above them.
+            timestamp = min(fresh, max(timestamp, self.store.backdating.fallback_earliest()))
         if timestamp > self.store.backdating.fence:
             return timestamp
         return self.fenced(record, known, timestamp, fresh)

@@ -251,9 +251,9 @@ class BatchCoordinator:
         self.has_others = not self.is_alone
         self.takeover_tag = routes.tag
         self.is_changing_coordinators = routes.is_changing_coordinators
-        # Unreachable nodes may accept deletes of their own. A new increment must not be backdated below
-        # those, or they would hide it (``data/fence.py``).
-        self._store.backdating.note_unreachable(self.view.up.count(False))
+        # Limit backdating (``data/fence.py``): a series of increments stays above the deletes of unreachable
+        # nodes, and a fallback's update above those from before this change.
+        self._store.backdating.note_routes(unreachable=self.view.up.count(False))
         self.has_sites = len(self.view.site_names) > 1
         # A one-entry cache, for the most recently routed bucket (``_plan_of``).
         self._last_plan: QuorumPlan | None = None

@@ -18,6 +18,8 @@ exchange it in their takeover views (``node/takeover``), and keep the maximum. T
 3. The hybrid clock advances to a fence that is 1 ms or more ahead, which orders the writes that are not
    backdated. The wall clock passes a nearer fence by itself within that millisecond.
 
+A fallback's updates have a further limit (``fallback_earliest``).
+
 A *series* is one actor's sequence of increments of a counter, whose start is backdated too. A *cache* is a
 bucket with eviction, whose purged tombstones lie at or below ``evicted`` (``Backdating``).
 """
@@ -64,6 +66,8 @@ class FencedBackdating(Backdating):
         self._hybrid = hybrid
         # The timestamp at which the last possible network partition ended; ``TIMESTAMP_MAX`` during one.
         self._partition_ended = 0
+        # The greatest timestamp that any node could have issued when this node's routes last changed.
+        self._limit_at_route_change = 0
         # By digest, the timestamp to which a record has skipped. Each record skips once per fence, because
         # repeated skips could overtake a blind write.
         self._skipped: dict[bytes, int] = {}
@@ -102,16 +106,27 @@ class FencedBackdating(Backdating):
         if self._hybrid.wall() + timestamp_at(1) <= fence <= self._hybrid.limit():
             self._hybrid.advance(fence)
 
-    def note_unreachable(self, count: int) -> None:
-        """Record the number of unreachable nodes. Two or more count as a network partition.
+    def note_routes(self, unreachable: int) -> None:
+        """Record a change of routes, after which ``unreachable`` nodes are out of reach.
 
-        They may form a majority or a sloppy quorum, which accepts writes of its own. A single node could do
-        so only with W=1, where no read is promised to see those writes, so it is taken to be down.
+        Two or more such nodes count as a network partition. They may form a majority or a sloppy quorum,
+        which accepts writes of its own. A single node could do so only with W=1, where no read is promised to
+        see those writes, so it is taken to be down.
         """
-        if count > 1:
+        self._limit_at_route_change = self._hybrid.limit()
+        if unreachable > 1:
             self._partition_ended = TIMESTAMP_MAX
         elif self._partition_ended == TIMESTAMP_MAX:
             self._partition_ended = self._hybrid.wall()
+
+    def fallback_earliest(self) -> int:
+        """Return the lowest timestamp for an update that this node coordinates as a fallback.
+
+        A fallback lacks the writes from before it took over, and a delete among them would hide an update
+        that is backdated below it. So the update stays above the last change of routes, and above the fence.
+        The fresh timestamp caps the result, so just after a change, a delete from a faster clock can win.
+        """
+        return max(self._limit_at_route_change, self.fence) + 1
 
     def series_earliest(self, fresh: int, is_cache: bool) -> int:
         """Return the timestamp above which a new series of increments starts, given a ``fresh`` one.

@@ -9,6 +9,7 @@ that limit:
     write                             lower limit                      chosen by
     blind, such as SET or HSET        the first of its command or EXEC ``timestamp_of_write``
     update of a string or field       ``Backdating.earliest``          ``timestamp_of_write``
+    the same at a fallback            also ``fallback_earliest``       ``timestamp_of_write``
     dot of an increment               ``Backdating.earliest``          ``typed.increment``
     start of a series of increments   ``series_earliest`` (fence.py)   ``typed.increment``
     TTL of a counter or field         ``series_earliest``              ``ttl_timestamp``
@@ -22,7 +23,7 @@ On a single node and in a strongly consistent bucket no writes are concurrent, s
 string is backdated there. ``records.py`` applies these rules for command handlers, and
 ``kernels/reference/replica.py`` has their twin for the fast path. A transaction's ``timestamp_of_write`` is
 in ``features/transactions/write_timestamps.py``. After a change of coordinators, ``fence.py`` raises the
-backdated timestamps a little.
+backdated timestamps a little. It also has ``fallback_earliest``.
 
 This module is compiled (``timestamps.pxd``).
 """

@@ -103,8 +103,8 @@ def test_a_series_starts_above_the_fence_and_the_evictions_and_within_half_a_sec
 
 def test_a_series_is_not_backdated_into_a_network_partition() -> None:
     backdating, wall, _ = after_a_change()
-    backdating.note_unreachable(2)
+    backdating.note_routes(unreachable=2)
     assert backdating.series_earliest(NOW, False) > NOW + timestamp_at(1000)
     for wall.offset_ms in (100, 200):
-        backdating.note_unreachable(1)
+        backdating.note_routes(unreachable=1)
     assert backdating.series_earliest(NOW + timestamp_at(300), False) == NOW + timestamp_at(100)
