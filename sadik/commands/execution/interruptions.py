@@ -24,10 +24,9 @@ from sadik.commands.core.command import NeedsAnswer, NeedsNode, NeedsTask
 from sadik.commands.core.error_replies import refusal
 from sadik.commands.core.job import Job, Pipeline
 from sadik.commands.core.services import Services
-from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import NOT_RUN
 from sadik.env.clock import monotonic_ns
-from sadik.errors import Misrouted
+from sadik.errors import Misrouted, Unavailable
 from sadik.features.collections.remote_copies import Unloaded
 from sadik.features.transactions.calls import RETURNS_MAX, CallsOfClient
 from sadik.kernels import digest
@@ -52,7 +51,7 @@ def handle_interruption(server: Services, pipeline: Pipeline, job: Job, cause: E
         job.wait = partial(_wait_for_disk, server, pipeline, fetch)
     elif isinstance(cause, NeedsAnswer):
         if monotonic_ns(server.node.store.clock) >= pipeline.deadline_ns > 0:
-            job.finish(refusal(CommandError(f"ERR {TIMED_OUT}")))
+            job.finish(refusal(Unavailable(TIMED_OUT)))
         else:
             job.wait = partial(_fetch, job, cause)
     elif isinstance(cause, NeedsNode):
