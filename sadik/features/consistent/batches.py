@@ -278,7 +278,8 @@ class StrongBatches:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:
                     store.memory.refuse_growth(sub_batch)
-                term.write(sub_batch, entries.packet_of(sub_batch), timestamp=timestamp)
+                with store.changes.as_of(now_ms):
+                    term.write(sub_batch, entries.packet_of(sub_batch), timestamp=timestamp)
             except StorageError as error:
                 refusals.fail_writes(sub_batch, error)
 

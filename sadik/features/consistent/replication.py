@@ -370,7 +370,8 @@ class StrongReplication(Feature):
             try:
                 if not term.is_open:
                     raise Misrouted(LEADER_CHANGED)
-                entries.write_records(term, records)
+                with self._store.changes.as_of(transaction.now_ms):
+                    entries.write_records(term, records)
                 has_stored = True
             except (LimitReached, Misrouted, StorageError) as error:
                 if not has_stored:

@@ -160,7 +160,7 @@ class KeyEvents:
             A callback to run after the write if it expires or evicts the record, otherwise None.
         """
         stored, is_evicting = entry.value or b"", self._store.changes.is_evicting
-        now_ms = self._store.clock.wall_ms()
+        now_ms = self._store.changes.as_of_ms or self._store.clock.wall_ms()
         # ``next_expiry`` is the earliest expiry of any value in the record, or -1 for none.
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
@@ -173,7 +173,7 @@ class KeyEvents:
             return None
         is_element = key_bytes(entry.name) < len(entry.name)
         if is_element:
-            return self._before_field_removal(bucket, key, entry, replacement)
+            return self._before_field_removal(bucket, key, entry, replacement, now_ms)
         if not has_value(typed.look(stored, bucket.flushed_at, now_ms)):
             return self._before_key_expiry(bucket, key, entry, replacement)
         # The key has not expired, so only an eviction that leaves it without a value causes an event.
@@ -206,10 +206,10 @@ class KeyEvents:
         return partial(self._on_expiry, removal, replacement)
 
     def _before_field_removal(
-        self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
+        self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes, now_ms: int
     ) -> Callable[[], None] | None:
         """``_before_removal`` for an element, which causes an event only if it is an expired hash field."""
-        stored, now_ms = entry.value or b"", self._store.clock.wall_ms()
+        stored = entry.value or b""
         # The key's own record tells whether the hash still exists, and which fields a delete has hidden.
         head_digest = digest_of_key(bucket, key)
         head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)

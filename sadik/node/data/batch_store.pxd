@@ -60,7 +60,7 @@ cdef class BatchStore(RecordContainer):
     @cython.locals(done=Py_ssize_t, span=BatchSpan, now_ms=int64_t)
     cpdef _merge(self, Batch batch)
     @cython.locals(span=BatchSpan)
-    cpdef _store(self, Batch batch, timestamp_last, timestamp_limit)
+    cpdef _store(self, Batch batch, timestamp_last, timestamp_limit, now_ms)
     @cython.locals(span=BatchSpan, forest=Forest)
     cdef _update_trees(self, Batch batch, Trees trees)
     cdef _merge_part(self, Batch batch, stored, timestamp_limit, int64_t now_ms)

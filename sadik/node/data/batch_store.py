@@ -326,7 +326,9 @@ class BatchStore(RecordContainer):
         timestamp_last: int = self.hybrid.last
         for record in records:
             timestamp_last = max(timestamp_last, versions.timestamp_max(record.encoded))
-        ticket = self._store(batch, timestamp_last, self.timestamp_limit())
+        # The records of one commit come from one transaction or collector pass, so they share their time.
+        now_ms = records[0].now_ms if records else 0
+        ticket = self._store(batch, timestamp_last, self.timestamp_limit(), now_ms)
         for record in records:
             record.in_engine = record.encoded
             record.changed = False
@@ -386,7 +388,7 @@ class BatchStore(RecordContainer):
             return 0
         if self.memory.is_full:
             self.memory.refuse_growth(batch)
-        return self._store(batch, timestamp_last, timestamp_limit)
+        return self._store(batch, timestamp_last, timestamp_limit, now_ms)
 
     def merge(self, batch: columns.Batch) -> int:
         """Merge version sets of other nodes into the stored ones.
@@ -466,7 +468,7 @@ class BatchStore(RecordContainer):
         timestamp_last, unreadable = replica.merge(batch, stored, timestamp_limit, now_ms)
         ticket = 0
         if timestamp_last:
-            self._store(batch, timestamp_last, timestamp_limit)
+            self._store(batch, timestamp_last, timestamp_limit, now_ms)
             # See ``DUE_REVIVED`` for these two values.
             if batch.has_due(DUE_REVIVED, DUE_REVIVED) or batch.has_due(now_ms, now_ms):
                 self.report_merged_collections(batch, now_ms)
@@ -489,12 +491,13 @@ class BatchStore(RecordContainer):
     def report_merged_collections(self, batch: columns.Batch, now_ms: int) -> None:
         """A hook after a merge at ``now_ms`` that may have revived a collection, or hidden its elements."""
 
-    def _store(self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int) -> int:
+    def _store(self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int, now_ms: int) -> int:
         """Write a batch's version sets to the engine, update all derived state, and return the ticket.
 
         Args:
             timestamp_last: The greatest timestamp in the batch.
             timestamp_limit: The greatest timestamp that a correct clock can have issued by now.
+            now_ms: The time against which the writes have checked expiry.
         """
         # The hybrid clock advances past the stored timestamps, so that later writes of other keys rank above
         # them too. If a wrong clock has put one into the future, the clock does not advance for this batch at
@@ -503,7 +506,8 @@ class BatchStore(RecordContainer):
             self.hybrid.advance(timestamp_last)
         has_listeners = self.changes.has_listeners
         if has_listeners:
-            self.changes.prepare(batch)
+            with self.changes.as_of(now_ms):
+                self.changes.prepare(batch)
         try:
             # The bound is logged before the write, so that a crash cannot keep the write and lose its bound.
             if timestamp_last >= self.bound.ceiling:

@@ -6,6 +6,7 @@ from sadik.kernels.native.batch cimport Batch
 @cython.final
 cdef class ChangeFeed:
     cdef public bint has_listeners, is_evicting
+    cdef readonly object as_of_ms
     cdef readonly dict _key_listeners, _bucket_listeners, _tracked
     cdef readonly bytearray _filter
     cdef object _engine, _end_listener

@@ -19,7 +19,8 @@ This module is compiled (``change_feed.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 from sadik.errors import CorruptRecord
@@ -46,10 +47,12 @@ class ChangeFeed:
     Attributes:
         has_listeners: There is at least one listener. Only then does the store call the feed.
         is_evicting: The current write evicts its keys from a cache.
+        as_of_ms: The time that ``as_of`` has set for the current write, or else 0.
     """
 
     def __init__(self, engine: Engine) -> None:
         self.has_listeners = self.is_evicting = False
+        self.as_of_ms = 0
         self._engine = engine
         self._key_listeners: dict[int, tuple[KeyListener, ...]] = {}
         self._bucket_listeners: dict[bytes, BucketListener] = {}
@@ -110,6 +113,18 @@ class ChangeFeed:
         )
 
     # For the store.
+
+    @contextmanager
+    def as_of(self, time_ms: int) -> Iterator[None]:
+        """Tell listeners the time against which the writes of a block have checked expiry.
+
+        By a later reading of the clock, a key could have expired that a write has just found alive.
+        """
+        outer_ms, self.as_of_ms = self.as_of_ms, time_ms
+        try:
+            yield
+        finally:
+            self.as_of_ms = outer_ms
 
     def track_removal(self, removed: Sequence[bytes]) -> None:
         """Collect the names of some records for ``track``, before the engine removes them."""

@@ -291,7 +291,8 @@ class Collector:
                 changed.append((entry, remaining))
             elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= as_of_ms:
                 # The expired value must stay for now, but subscribers learn that the key has expired.
-                self._store.changes.notify_expired(entry.digest)
+                with self._store.changes.as_of(as_of_ms):
+                    self._store.changes.notify_expired(entry.digest)
             waiting.append(entry)
         self._to_leaders([entry for entry, bucket in records if bucket.is_strong], as_of_ms)
         self._write(changed, as_of_ms)
@@ -316,7 +317,8 @@ class Collector:
     def _to_leaders(self, entries: Sequence[Entry], as_of_ms: int) -> None:
         """Pass records of strongly consistent buckets to their leaders, which remove what is due."""
         if entries:
-            self.expired += self._collect_strong(entries, as_of_ms)
+            with self._store.changes.as_of(as_of_ms):
+                self.expired += self._collect_strong(entries, as_of_ms)
 
     def _put_back(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
         """Put the deadlines after the digest ``last`` back, or all if it is empty. Returns the others."""
@@ -348,7 +350,8 @@ class Collector:
                 dead.append((entry, remaining))
             else:
                 living.append((entry, remaining))
-        self._store.remove([entry for entry, _ in removals])
+        with self._store.changes.as_of(as_of_ms):
+            self._store.remove([entry for entry, _ in removals])
         self._count(removals, as_of_ms)
         # Commit version sets with only tombstones separately. They may use the space that a full disk
         # reserves for deletes, which a batch with live values may not.

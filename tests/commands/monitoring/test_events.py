@@ -7,6 +7,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -395,5 +396,69 @@ def test_expiry_of_the_last_field_publishes_del_with_only_generic_events(bucket:
             listener = await subscriber(nodes, "Eg")
             await nodes.caller("n1")("HSETEX", "h", "PX", 100, "FIELDS", 1, "a", 1)
             assert await received_events(listener, 2.7) == ["del h"]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("bucket", BUCKETS)
+@pytest.mark.parametrize(
+    ("write", "update"),
+    [
+        ("SET $ 1 PX 200", "PERSIST $"),
+        ("SET $ 1 PX 200", "PEXPIRE $ 900000"),
+        ("SET $ 1 PX 200", "SET $ 2 XX"),
+        ("SET $ 1 PX 200", "DEL $"),
+        ("SET $ 1 PX 200", "GETDEL $"),
+        ("HSETEX $ PX 200 FIELDS 1 a 1", "HSETEX $ FXX FIELDS 1 a 2"),
+        ("HSETEX $ PX 200 FIELDS 1 a 1", "HDEL $ a"),
+    ],
+)
+def test_a_key_updated_just_before_its_expiry_has_no_expiry_event(count, bucket, write, update) -> None:
+    """A process can be preempted at any point, so the TTL elapses at each reading of the clock in turn."""
+    readings_max = 24
+
+    async def scenario() -> None:
+        async with serving(count, bucket) as nodes:
+            listener, caller = await subscriber(nodes, "Ehx"), nodes.caller("n1")
+            clocks, readings_left = [running.clock for running in nodes.running.values()], 0
+
+            def read_with_jump(wall_ms) -> int:
+                nonlocal readings_left
+                readings_left -= 1
+                if readings_left == 0:
+                    for clock in clocks:
+                        clock.offset_ms += 300
+                return wall_ms()
+
+            for clock in clocks:
+                clock.wall_ms = partial(read_with_jump, clock.wall_ms)
+            outcomes = set()
+            for number in range(1, readings_max + 1):
+                await caller(*write.replace("$", f"k{number}").split())
+                await received_events(listener)
+                readings_left = number
+                was_alive = bool(await caller(*update.replace("$", f"k{number}").split()))
+                events = await received_events(listener, 4)
+                expiries = [event for event in events if event.startswith(("expired", "hexpired"))]
+                assert len(expiries) == (0 if was_alive else 1), number
+                outcomes.add(was_alive)
+            assert outcomes == {False, True}
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_hash_whose_ttl_ends_soon_after_its_last_field_has_the_events_of_that_field(count, bucket) -> None:
+    """The field is collected a second after its expiry, when the TTL of the hash has elapsed too."""
+
+    async def scenario() -> None:
+        async with serving(count, bucket) as nodes:
+            listener, caller = await subscriber(nodes, "Eghx"), nodes.caller("n1")
+            await caller("HSETEX", "h", "PX", 200, "FIELDS", 1, "a", 1)
+            await caller("PEXPIRE", "h", 1190)
+            await received_events(listener)
+            assert await received_events(listener, 6) == ["hexpired h", "del h"]
 
     run(scenario())
