@@ -47,11 +47,15 @@ def test_a_cluster_grows_and_shrinks(setting):
 def follow_advice(cluster, name):
     """The doctor and a refused conversion suggest the same command, and that command fixes the problem."""
     conversion = "sadik bucket set 0 together=true"
-    # Leaders move for a moment after a layout change, and the doctor reports their partitions meanwhile.
-    wait_until(lambda: "no majority" not in cluster.diagnosis("not in the layout"), 10, "leaders are elected")
-    for output in (cluster.diagnosis("not in the layout"), cluster.run(conversion, 1)):
+
+    def advises_removal(output):
         assert "not in the layout" in output
-        assert re.findall(r"`(.+?)`", output) == [f"sadik remove {name}"]
+        assert re.findall(r"`(.+?)`", output) == [f"sadik remove {name}"], output
+        return True
+
+    # Seconds after a layout change, leaders hand over. The doctor also reports their partitions meanwhile.
+    wait_until(lambda: advises_removal(cluster.diagnosis("not in the layout")), 10, "one piece of advice")
+    advises_removal(cluster.run(conversion, 1))
     cluster.run(f"sadik remove {name}")
     cluster.run(conversion)
     cluster.check()
