@@ -91,6 +91,8 @@ class _ExpiredField(NamedTuple):
     Attributes:
         entry: The field's record before the write.
         head_digest, cleared_at: The digest and the clear timestamp of the hash's own record.
+        expired_head: That record's version set if the hash has expired too, otherwise None.
+        announce_key_expiry: Set if the hash expired no later than the field, whose events it replaces.
     """
 
     bucket: Bucket
@@ -99,6 +101,8 @@ class _ExpiredField(NamedTuple):
     expires_at_ms: int
     head_digest: bytes
     cleared_at: int
+    expired_head: bytes | None
+    announce_key_expiry: Callable[[], None] | None
 
     @property
     def order(self) -> tuple[int, bytes]:
@@ -175,24 +179,23 @@ class KeyEvents:
         if is_element:
             return self._before_field_removal(bucket, key, entry, replacement, now_ms)
         if not has_value(typed.look(stored, bucket.flushed_at, now_ms)):
-            return self._before_key_expiry(bucket, key, entry, replacement)
+            return self._before_key_expiry(bucket, key, entry.digest, stored, replacement)
         # The key has not expired, so only an eviction that leaves it without a value causes an event.
         if is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms)):
             return partial(self._on_eviction, bucket, key, stored, replacement)
         return None
 
     def _before_key_expiry(
-        self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
+        self, bucket: Bucket, key: bytes, digest: bytes, stored: bytes, replacement: bytes
     ) -> Callable[[], None] | None:
         """``_before_removal`` for a key that has no value now, perhaps because it has expired."""
-        stored = entry.value or b""
         before = typed.look(stored, bucket.flushed_at, _BEFORE_EXPIRY_MS)
         expiry_ms = before.expires_at_ms
         if not (has_value(before) and self._is_new_expiry(bucket, stored, replacement, expiry_ms)):
             return None
         may_be_empty = before.kind == typed.HASH and typed.may_expire_fields(stored)
-        if may_be_empty and not self._stores_fields(bucket, entry.digest, before.cleared_at):
-            # The expiry of the hash's last field has already caused a ``del`` event.
+        if may_be_empty and not self._stores_fields(bucket, digest, before.cleared_at):
+            # The removal of the hash's last field has already caused a ``del`` or ``expired`` event.
             return None
         removal = Removal(
             bucket,
@@ -212,13 +215,32 @@ class KeyEvents:
         stored = entry.value or b""
         # The key's own record tells whether the hash still exists, and which fields a delete has hidden.
         head_digest = digest_of_key(bucket, key)
-        head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)
+        head_set = self._store.sets([head_digest])[0] or b""
+        # The collector removes fields before keys, so an expired hash may lose its last field here.
+        unexpired = typed.look(head_set, bucket.flushed_at, _BEFORE_EXPIRY_MS)
+        has_key_expired = 0 <= unexpired.expires_at_ms <= now_ms
+        head = unexpired if has_key_expired else typed.look(head_set, bucket.flushed_at, now_ms)
         before = typed.look(stored, head.cleared_at, _BEFORE_EXPIRY_MS, element=True)
         now = typed.look(stored, head.cleared_at, now_ms, element=True)
         has_expired = head.kind == typed.HASH and has_value(before) and not has_value(now)
         if not (has_expired and self._is_new_expiry(bucket, stored, replacement, before.expires_at_ms)):
             return None
-        field = _ExpiredField(bucket, key, entry, before.expires_at_ms, head_digest, head.cleared_at)
+        announce_key_expiry = None
+        if has_key_expired and head.expires_at_ms <= before.expires_at_ms:
+            # The field has ended with its key, so it has no ``hexpired``.
+            announce_key_expiry = self._before_key_expiry(bucket, key, head_digest, head_set, replacement=b"")
+            if announce_key_expiry is None:
+                return None
+        field = _ExpiredField(
+            bucket,
+            key,
+            entry,
+            before.expires_at_ms,
+            head_digest,
+            head.cleared_at,
+            expired_head=head_set if has_key_expired else None,
+            announce_key_expiry=announce_key_expiry,
+        )
         self._last_fields[head_digest] = max(field.order, self._last_fields.get(head_digest, field.order))
         return partial(self._after_field_removal, field, replacement)
 
@@ -227,9 +249,17 @@ class KeyEvents:
         if self._last_fields.get(field.head_digest) != field.order:
             return
         del self._last_fields[field.head_digest]
+        if field.expired_head and self._store.sets([field.head_digest]) != [field.expired_head]:
+            # This write has also replaced the expired key, which causes the key's own event.
+            return
         bucket, name = field.bucket, field.entry.name
         # Check for remaining fields now, because later writes may expire them before this one is announced.
         was_last = not self._stores_fields(bucket, field.head_digest, field.cleared_at)
+        if field.announce_key_expiry is not None:
+            # While fields remain, the removal of the last one or of the key's own record announces it.
+            if was_last:
+                field.announce_key_expiry()
+            return
         removal = Removal(
             bucket,
             field.key,

@@ -462,3 +462,23 @@ def test_a_hash_whose_ttl_ends_soon_after_its_last_field_has_the_events_of_that_
             assert await received_events(listener, 6) == ["hexpired h", "del h"]
 
     run(scenario())
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("bucket", BUCKETS)
+@pytest.mark.parametrize("field_ttls_ms", [[100], [200], [210], [100, 110], [190, 210], [3000], [190, 3000]])
+def test_a_hash_that_expires_together_with_its_fields_ends_with_one_event(count, bucket, field_ttls_ms):
+    """Depending on the order, that is the ``del`` after its last field, or its own ``expired``."""
+
+    async def scenario() -> None:
+        async with serving(count, bucket) as nodes:
+            listener, caller = await subscriber(nodes, "Eghx"), nodes.caller("n1")
+            now_ms = nodes.running["n1"].clock.wall_ms()
+            for field, ttl_ms in enumerate(field_ttls_ms):
+                await caller("HSETEX", "h", "PXAT", now_ms + ttl_ms, "FIELDS", 1, field, 1)
+            await caller("PEXPIREAT", "h", now_ms + 200)
+            await received_events(listener)
+            events = [event for event in await received_events(listener, 8) if event != "hexpired h"]
+            assert events == ["expired h"] or (events == ["del h"] and max(field_ttls_ms) < 200)
+
+    run(scenario())
