@@ -14,6 +14,7 @@ import msgspec
 from sadik.comms.messages import Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.env.listeners import Listeners
 from sadik.errors import LimitReached, ProtocolError
+from sadik.members.metadata import checked_increment
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.node import Node
@@ -79,7 +80,7 @@ class ClusterSettings:
         async with self._node.members.changing(self, name.encode()):
             # The change must win over the value that it replaces, even if that came from a faster clock.
             last_changed_ms, _ = self._settings.get(name, (0, ""))
-            changed_ms = max(self._node.clock.wall_ms(), last_changed_ms + 1)
+            changed_ms = max(self._node.clock.wall_ms(), checked_increment(last_changed_ms))
             await self._node.sync.secure(self._persist(self._settings | {name: (changed_ms, value)}))
 
     async def add_missing(self, values: Mapping[str, str]) -> list[str]:

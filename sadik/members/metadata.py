@@ -24,12 +24,24 @@ import msgspec
 from msgspec.structs import replace
 
 from sadik.comms.messages import Packed, Unsigned
+from sadik.errors import LimitReached
 from sadik.ids import TIMESTAMP_LOGIC_BITS
 
-_TIMESTAMP_MAX: Final = (1 << 64) - 1
+_UINT64_MAX: Final = (1 << 64) - 1
 _TIMESTAMPS_PER_MS: Final = 1 << TIMESTAMP_LOGIC_BITS
 _FEW: Final = msgspec.Meta(max_length=64)
 _FieldName: TypeAlias = Annotated[str, _FEW]
+
+
+def checked_increment(number: int) -> int:
+    """Return the successor of a gossiped timestamp or counter.
+
+    Raises:
+        LimitReached: It is the greatest uint64, which only a faulty peer sends. Gossip could not encode more.
+    """
+    if number >= _UINT64_MAX:
+        raise LimitReached("cannot change the metadata: a timestamp or counter has its greatest value")
+    return number + 1
 
 
 class FieldTimestamps(Packed, frozen=True, omit_defaults=True):
@@ -62,7 +74,7 @@ class FieldTimestamps(Packed, frozen=True, omit_defaults=True):
         Args:
             timestamp: It is raised above each field's previous one. With 0, any concurrent change wins.
         """
-        timestamps = {field: max(timestamp, self.of(field) + 1) for field in fields}
+        timestamps = {field: max(timestamp, checked_increment(self.of(field))) for field in fields}
         overruled = tuple(field for field in self.overruled if field not in timestamps)
         return replace(self, changed=dict(sorted((self.changed | timestamps).items())), overruled=overruled)
 
@@ -137,4 +149,4 @@ def merge_versions(
             return side.timestamp, timestamps, values
     # Different results must get different timestamps, or gossip would take them for equal.
     step = 1 + zlib.crc32(repr((timestamps, values)).encode()) % _TIMESTAMPS_PER_MS
-    return min(max(ours.timestamp, theirs.timestamp) + step, _TIMESTAMP_MAX), timestamps, values
+    return min(max(ours.timestamp, theirs.timestamp) + step, _UINT64_MAX), timestamps, values

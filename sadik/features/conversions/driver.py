@@ -69,6 +69,7 @@ from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.ids import NodeId, node_of
 from sadik.members import levels
 from sadik.members.membership import Membership
+from sadik.members.metadata import checked_increment
 from sadik.members.state import absence_advice
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.bucket import Conversion, ConversionPhase, MissedConversions
@@ -209,11 +210,14 @@ class ConversionDriver:
             absent: The members that are down, and are left out unless the conversion copies.
         """
         bucket = self._buckets.get(name)
+        # Refuse now what would fail after the commit point. A removal may raise each number twice.
+        timestamps = bucket.stamp, bucket.timestamps.base, *bucket.timestamps.changed.values()
+        checked_increment(max(bucket.life, bucket.generation, *timestamps) + 1)
         previous = bucket.conversion
         conversion = Conversion(
             # Gossip keeps the conversion with the greater timestamp, so this one must exceed its predecessor,
             # even if that came from a faster clock.
-            stamp=max(self._store.timestamp_above(0), previous.stamp + 1 if previous else 0),
+            stamp=max(self._store.timestamp_above(0), checked_increment(previous.stamp) if previous else 0),
             phase=ConversionPhase.PAUSED,
             # A member raises this when it replaces a driver that has left (`service.py`), so that it wins in
             # gossip within the same phase. It is unrelated to the takeover of a key's coordinator.

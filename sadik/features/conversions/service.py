@@ -44,13 +44,22 @@ from msgspec.structs import replace
 
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import NOTHING_DONE, InvalidRequest, SadikError, StorageError, Unavailable, cause_of
+from sadik.errors import (
+    NOTHING_DONE,
+    InvalidRequest,
+    LimitReached,
+    SadikError,
+    StorageError,
+    Unavailable,
+    cause_of,
+)
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.conversions.driver import NO_PROGRESS, PAUSED_MS, ConversionDriver
 from sadik.features.conversions.messages import Action, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.members.membership import Membership
+from sadik.members.metadata import checked_increment
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
@@ -220,7 +229,7 @@ class Conversions(Feature):
             for name in [name for name in self._unfinished if name not in self._tasks]:
                 try:
                     self._resume(name)
-                except StorageError as error:
+                except (StorageError, LimitReached) as error:
                     self.blocked_reasons[name] = str(error)
 
     def _resume(self, name: bytes) -> None:
@@ -273,9 +282,8 @@ class Conversions(Feature):
         successor = min(participants or members, default=None)
         if conversion.driver not in members and successor == self._me:
             # `takeovers` counts the changes of driver. The higher count wins in gossip.
-            self._buckets.convert(
-                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
-            )
+            takeovers = checked_increment(conversion.takeovers)
+            self._buckets.convert(name, replace(conversion, takeovers=takeovers, driver=self._me))
 
     def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._tasks[name] = asyncio.get_running_loop().create_task(work)

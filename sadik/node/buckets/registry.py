@@ -48,7 +48,7 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.members.copies import Copies
-from sadik.members.metadata import FieldTimestamps
+from sadik.members.metadata import FieldTimestamps, checked_increment
 from sadik.members.persistence import reading
 from sadik.node.buckets import merging
 from sadik.node.buckets.bucket import ELEMENTS as ELEMENTS
@@ -301,7 +301,7 @@ class BucketRegistry(BucketCatalog):
         )
         if bucket.is_strong and not properties.consistent:
             # A merge prefers the strongly consistent side at equal `life`, so gossip would undo this change.
-            changes["life"] = bucket.life + 1
+            changes["life"] = checked_increment(bucket.life)
         if conversion is not None:
             changes["conversion"] = conversion
         if generation is not None:
@@ -516,7 +516,7 @@ def _set_attributes(bucket: Bucket, changes: BucketChanges) -> None:
 
 def _next_stamp(bucket: Bucket, timestamp: int) -> int:
     """Return the ``stamp`` after a change: the change's timestamp, but always above the previous one."""
-    return max(timestamp, bucket.stamp + 1)
+    return max(timestamp, checked_increment(bucket.stamp))
 
 
 def _has_new_consistency(bucket: Bucket, before: Bucket) -> bool:

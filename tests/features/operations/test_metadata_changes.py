@@ -11,9 +11,13 @@ from msgspec.structs import replace
 from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.routes import user_routes
 from sadik.api.overview.buckets import conflict_findings
-from sadik.errors import InvalidRequest
+from sadik.comms.messages import encode
+from sadik.errors import InvalidRequest, LimitReached
 from sadik.features.access.users import Account
 from sadik.features.backups.config_restore import ConfigRestorer
+from sadik.features.cluster_settings import SharedSettings
+from sadik.members.metadata import FieldTimestamps
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, GossipedBucket
 from sadik.node.buckets.merging import timestamp_of
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.login_parts import logins
@@ -22,6 +26,7 @@ from tests.features.consistent.harness import call
 from tests.node.cluster import BUCKET, Cluster, run
 
 EVENTS = "notify-keyspace-events"
+UINT64_MAX = (1 << 64) - 1
 
 
 def change(cluster, node, bucket=BUCKET, *, only_unset=False, **changes):
@@ -64,6 +69,60 @@ def test_each_change_has_reached_all_nodes_when_it_returns():
             assert (account(cluster).read, account(cluster).write) == ((b"a",), (b"b",))
             await cluster.node("n5").settings.change(EVENTS, "Ex")
             assert {cluster.node(name).settings.get(EVENTS) for name in cluster.names} == {"Ex"}
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    "gossiped",
+    [
+        {"stamp": UINT64_MAX},
+        {"timestamps": FieldTimestamps(UINT64_MAX)},
+        {"generation": UINT64_MAX},
+        {"conversion": Conversion(UINT64_MAX, ConversionPhase.OVER, 0, "n2", False, b"{}")},
+    ],
+    ids="".join,
+)
+def test_a_change_past_the_greatest_number_is_refused_and_gossip_goes_on(gossiped):
+    async def scenario():
+        async with Cluster(3) as cluster:
+            node = cluster.node("n1")
+            entry = replace(GossipedBucket(BUCKET, 0, 1), **gossiped)
+            node.buckets.merge(msgspec.msgpack.encode([entry]))
+            await cluster.pass_s(2)
+            await cluster.set("n1", b"key", b"value")
+            if gossiped.keys() & {"generation", "conversion"}:
+                request = node.conversions.run(BUCKET, BucketProperties(together=True))
+            else:
+                request = change(cluster, "n1", w=3)
+            with pytest.raises(LimitReached, match="greatest value"):
+                await request
+            await change(cluster, "n1", b"other", w=3)
+            assert properties(cluster, b"other") == BucketProperties(w=3)
+
+    run(scenario())
+
+
+def test_a_removal_that_would_pass_the_greatest_timestamp_keeps_the_bucket():
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await cluster.set("n1", b"key", b"value")
+            cluster.node("n1").buckets.merge(msgspec.msgpack.encode([GossipedBucket(BUCKET, 0, UINT64_MAX)]))
+            with pytest.raises(LimitReached, match="greatest value"):
+                await cluster.node("n1").conversions.run(BUCKET, None)
+            assert await call(cluster, "n2", "GET", "key") == b"$5\r\nvalue\r\n"
+
+    run(scenario())
+
+
+def test_a_setting_with_the_greatest_timestamp_refuses_a_change():
+    async def scenario():
+        async with Cluster(3) as cluster:
+            settings = cluster.node("n1").settings
+            settings.merge(encode(SharedSettings({EVENTS: (UINT64_MAX, "Ex")})))
+            with pytest.raises(LimitReached, match="greatest value"):
+                await settings.change(EVENTS, "")
+            assert settings.get(EVENTS) == "Ex"
 
     run(scenario())
 
