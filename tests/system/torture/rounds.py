@@ -285,6 +285,9 @@ class Round:
         def equal() -> bool:
             if self.cluster.hints():
                 return False
+            # Such a node refuses to read absent keys until its anti-entropy with all peers has completed.
+            troubles = str(self.cluster[0].document("GET", "/v1/overview")["troubles"])
+            assert "has lost records whose keys are unknown" not in troubles, "a node has unknown losses"
             sets = {node.name: disks.held(node, list(owners)) for node in self.cluster.nodes}
             found = disks.differences(sets, owners, now_ms())
             assert not found, f"{len(found)} keys, such as {found[:5]}"
