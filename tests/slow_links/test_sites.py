@@ -694,3 +694,26 @@ def test_a_site_that_lags_does_not_announce_the_expiry_of_a_renewed_key():
         assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
 
     across(scenario, 2)
+
+
+@pytest.mark.parametrize(("ttl_s", "far_total", "total"), [(8, None, "2"), (30, "1", "3")])
+def test_a_cut_off_fallback_renews_older_increments_only_if_it_returns_in_time(ttl_s, far_total, total):
+    async def scenario(sites):
+        await sites.set_bucket(n={"z0": 1, "z1": 3}, **LOCAL)
+        near, far = sites.at("z0"), sites.at("z1")
+        primary = sites.cluster.nodes[near[0]].node.routing.route(b"0", b"k") or near[0]
+        client, far_client = await sites.connect(min({*near} - {primary})), await sites.connect(far[0])
+        assert [await client("INCR", "k"), await client("EXPIRE", "k", str(ttl_s))] == [1, 1]
+        await asyncio.sleep(1)
+        sites.cluster.nodes[primary].kill()
+        sites.cut(near, far)
+        await asyncio.sleep(5)
+        assert [await client("INCRBY", "k", "2"), await client("EXPIRE", "k", "100")] == [2, 1]
+        await asyncio.sleep(6)
+        assert await far_client("GET", "k") == far_total
+        sites.cut(near, far, is_cut=False)
+        sites.cluster.nodes[primary].start()
+        await asyncio.sleep(45)
+        assert [await client("GET", "k"), await far_client("GET", "k")] == [total, total]
+
+    across(scenario, 5)

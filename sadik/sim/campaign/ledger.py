@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -25,6 +25,7 @@ from sadik.sim.campaign.verdict import Finding, Law
 
 _ROUNDING_MS: Final = 2
 """Nodes keep times in whole milliseconds."""
+_INCREMENTS: Final = ("INCRBY", "HINCRBY")
 
 
 class Ledger:
@@ -174,7 +175,7 @@ class Ledger:
         Each increment is another power of two, so the sum shows if it includes one from before the delete.
         """
         is_split = partial(self._trial.is_split, self._bucket)
-        if write.words[0] not in ("INCRBY", "HINCRBY") or not is_split(write.start_ms, write.end_ms):
+        if write.words[0] not in _INCREMENTS or not is_split(write.start_ms, write.end_ms):
             return False
         total = 0 if ";" in write.words else write.reply
         summed = [increment for value, increment in self._writes.items() if total >> int(value[1:]) & 1]
@@ -214,16 +215,22 @@ class Ledger:
             later = [
                 other for other in self._renewals[number + 1 :] if other.done and other.end_ms < deadline_ms
             ]
-            if not is_too_early and (not later or self._may_be_recreated(later, deadline_ms)):
+            if not is_too_early and (not later or self._may_be_lost(write, later, deadline_ms)):
                 earliest_ms = min(earliest_ms, deadline_ms)
         return earliest_ms
 
-    def _may_be_recreated(self, renewals: Iterable[Call], deadline_ms: float) -> bool:
-        """Whether one side of a network partition may have missed the renewals, and recreated the key."""
+    def _may_be_lost(self, write: Call, renewals: Sequence[Call], deadline_ms: float) -> bool:
+        """Whether renewals may not cover a value, because one side of a network partition recreated the key.
+
+        A side that has missed the renewals does so after the deadline. A fallback starts a counter anew at
+        any time, and its renewals then carry only its own increments.
+        """
         is_split = partial(self._trial.is_split, self._bucket)
         return all(is_split(renewal.start_ms, renewal.end_ms) for renewal in renewals) and any(
-            not write.refused and write.until_ms >= deadline_ms and is_split(write.start_ms, write.end_ms)
-            for write in self._writes.values()
+            other.until_ms >= deadline_ms
+            or (other.words[0] in _INCREMENTS and write.start_ms < other.start_ms <= renewals[0].start_ms)
+            for other in self._writes.values()
+            if not other.refused and is_split(other.start_ms, other.end_ms)
         )
 
     def _latest_expiry_ms(self, write: Call) -> float:

@@ -14,12 +14,13 @@ TTL_MS = 1000
 
 
 def check_history(
-    steps: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), properties=None, may_evict=False
+    steps: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), properties=None, may_evict=False, add=""
 ):
     """The violated and the counted laws. A step is ``VERB START[-END] [VALUES]``.
 
     A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused. With ``~``
     the client abandoned it at a paused node, and with ``+`` it was done after an attempt that timed out.
+    ``add`` is the command that adds values.
     """
     trial = Trial(
         TrialPlan(1, 3, (BucketPlan("b", (), properties=properties or {}),), (), skew_ms=skew_ms), float
@@ -31,7 +32,9 @@ def check_history(
     for verb, times, *values in map(str.split, steps.split(",")):
         start, _, end = times.partition("-")
         outcome = {"?": "unknown", "~": "unknown", "!": "refused"}.get(verb[-1], "done")
-        call = Call("n1", (verb,), int(start), int(end or int(start) + 5), outcome)
+        words = (add if add and verb == "added" else verb,)
+        call = Call("n1", words, int(start), int(end or int(start) + 5), outcome)
+        call.reply = 0
         call.is_unread, call.has_stray_attempt = verb[-1] == "~", verb[-1] == "+"
         if verb == "flush":
             trial.flushes["b"].append(call)
@@ -109,6 +112,21 @@ def test_renewal_during_a_partition_is_lost_only_if_the_expired_key_is_rewritten
     assert check_history(f"{renewed}, added 1200 b, read 2500 b", split=[(900, 1500)]) == [{Law.KEPT}, set()]
     assert check_history(f"{renewed}, added 900 b, read 2500 b", split=[(500, 2000)]) == [{Law.KEPT}, set()]
     assert check_history(f"{renewed}, read 2500", split=[(500, 2000)]) == [{Law.KEPT}, set()]
+
+
+@pytest.mark.parametrize(
+    ("add", "split", "seen", "violations"),
+    [
+        ("INCRBY", (500, 2000), "v1", set()),
+        ("INCRBY", (500, 2000), "v0", {Law.KEPT}),
+        ("INCRBY", (500, 700), "v1", {Law.KEPT}),
+        ("INCRBY", (700, 2000), "v1", {Law.KEPT}),
+        ("HSET", (500, 2000), "v1", {Law.KEPT}),
+    ],
+)
+def test_a_cut_off_fallback_renews_only_its_own_increments(add, split, seen, violations):
+    history = "added 0 v0, renewed 10, added 600 v1, renewed 800, renewed 1600, renewed 2400, read 2500"
+    assert check_history(f"{history} {seen}", add=add, split=[split])[0] == violations
 
 
 def test_a_failed_delete_cannot_remove_what_was_written_after_the_recovery():
