@@ -689,6 +689,9 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
         else:
             if status == OK_STATUS and work.kinds[i] != CONTEXT_PUT_KIND:
                 status = write_one(work, i, &source, &view)
+                if status == NOTHING_STATUS and work.kinds[i] == DELETE_KIND and origin >= 0:
+                    # The earlier delete of this batch may still miss its quorum.
+                    status = AGAIN_STATUS
             work.slots[i].origin = i if status == OK_STATUS else origin
             if status == OK_STATUS:
                 open_trusted(

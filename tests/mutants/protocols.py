@@ -132,7 +132,8 @@ PROTOCOLS = {
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
         "commands/test_routing.py node/takeover/test_broken_links.py "
         "features/keyspace/test_flushing.py features/operations/test_bucket_changes.py "
-        "features/operations/test_node_down.py slow_links/test_failback.py",
+        "features/operations/test_node_down.py slow_links/test_failback.py "
+        "slow_links/test_repeated_updates.py",
     ),
     "quorum": Protocol(
         "node/coordinator/**/*.py node/quorums/*.py node/replica/*.py",
@@ -141,6 +142,7 @@ PROTOCOLS = {
         "node/test_cluster_rea*.py node/test_atomic_replies.py node/test_contexts_and_ttls.py "
         "node/test_degraded_node.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py node/takeover/test_failed_updates.py "
+        "slow_links/test_repeated_updates.py "
         "node/takeover/test_paused_node.py features/consistent/test_batches.py "
         "commands/handlers/test_sadik_commands.py api/http/test_application.py slow_links/test_interfaces.py",
     ),

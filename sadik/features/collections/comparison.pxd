@@ -35,7 +35,7 @@ cdef class CollectionComparison:
     cdef bytes digest
     cdef CacheEntry cached
     cdef Py_ssize_t need, outstanding
-    cdef bint is_finished, has_useless_answer
+    cdef bint must_agree, is_finished, has_useless_answer
     cdef tuple nodes
 
 
@@ -51,7 +51,7 @@ cdef class CollectionComparer:
         key_record=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple,
         need=Py_ssize_t, asked=list
     )
-    cpdef set compare(self, routes, bucket, dict wanted, quorum_sizes, done, fail)
+    cpdef set compare(self, routes, bucket, dict wanted, must_agree, quorum_sizes, done, fail)
     @cython.locals(comparison=CollectionComparison, progress=PeerProgress, requests=list)
     cpdef ask(self, node, list asked)
     cdef _count_answer(self, CollectionComparison comparison, bint counts)

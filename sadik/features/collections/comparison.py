@@ -8,7 +8,8 @@ shallow Merkle tree that finds the differing elements and repairs both nodes.
 
 A response counts towards the quorum once this node has all that the replica has. The replica may still lack
 elements of this node, which are usually writes in flight. But if the same difference shows twice, the
-response does not count, so that the comparison by parts repairs the replica.
+response does not count, so that the comparison by parts repairs the replica. An update that changes nothing
+tolerates no difference at all (``must_agree``).
 
 A cached collection also holds its key's own version set, as ``CollectionIndex.record``. Assigning that
 attribute updates ``record_print``, its fingerprint, which is 0 while the version set is unknown.
@@ -19,7 +20,7 @@ This module is compiled (``comparison.pxd``).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -145,6 +146,7 @@ class CollectionComparison:
     answered without counting. The two fingerprints are this node's at the start.
 
     Args:
+        must_agree: Only a replica with the same elements counts.
         done: Gets ``UNCHANGED``, or ``REPAIRED`` if those replicas have sent newer elements.
         fail: Called instead if too few responses count, or the collection was evicted from the cache.
     """
@@ -155,13 +157,14 @@ class CollectionComparison:
         cached: CacheEntry,
         nodes: tuple[NodeId, ...],
         need: int,
+        must_agree: bool,
         done: Done,
         fail: Callable[[CollectionRef], None],
     ) -> None:
         self.reference = reference
         self.digest, _, _ = reference
         self.cached = cached
-        self.need = need
+        self.need, self.must_agree = need, must_agree
         self.nodes, self.outstanding = nodes, len(nodes)
         self.elements_fingerprint = self.cached.collection.fingerprint
         self.record_fingerprint = self.cached.collection.record_print
@@ -195,6 +198,7 @@ class CollectionComparer:
         routes: Routes,
         bucket: Bucket,
         wanted: Mapping[CollectionRef, Record],
+        must_agree: Container[bytes],
         quorum_sizes: QuorumSizes,
         done: Done,
         fail: Callable[[CollectionRef], None],
@@ -202,6 +206,7 @@ class CollectionComparer:
         """Compare collections and their keys' records with other replicas, and merge newer elements.
 
         Args:
+            must_agree: See ``CollectionReader.compare``.
             done, fail: See ``CollectionComparison``. ``fail`` is called immediately for a collection that is
                 not cached, or has too few live replicas.
         Returns:
@@ -225,7 +230,9 @@ class CollectionComparer:
             # The request needs ``record_print``. ``in_engine`` is the key's version set.
             if key_record.in_engine and not cached.collection.record_print:
                 cached.collection.record = key_record.in_engine
-            comparison = CollectionComparison(reference, cached, others, need, done, fail)
+            comparison = CollectionComparison(
+                reference, cached, others, need, key_record.digest in must_agree, done, fail
+            )
             for node in others:
                 asked = by_node.get(node)
                 if asked is None:
@@ -345,7 +352,7 @@ class CollectionComparer:
     def _merge_delta(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
         """Merge a response's elements. Returns True if the response counts towards the quorum."""
         state = answer.state
-        if state not in (_SAME, _DELTA):
+        if state != _SAME and (state != _DELTA or asked.must_agree):
             return False
         unexplained = 0
         if answer.items:

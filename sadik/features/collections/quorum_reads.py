@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -40,6 +40,7 @@ from sadik.errors import (
     ProtocolError,
     QuorumMissed,
     SadikError,
+    Unavailable,
 )
 from sadik.features.collections.collection_cache import CollectionCache, LoadStep
 from sadik.features.collections.comparison import CollectionComparer, is_element
@@ -58,6 +59,7 @@ from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.quorums.sizes import QuorumSizes
+from sadik.node.repair import pushes
 from sadik.node.repair.hints.store import HintStore
 from sadik.storage.cold_reads import ColdRead
 
@@ -126,6 +128,7 @@ class LocalCopy:
         is_replica: This node should hold the key.
         extra_sets: By digest, the name and version set of elements that the engine may lack. These are its
             hints, and the answers of other nodes that it has not stored.
+        must_agree: A primary counts towards the quorum only once it has stored the elements that it lacks.
         is_detached: The replica has failed to store some elements, so ``visible`` has been replaced by a
             private copy. Read ``visible`` anew after each ``await``.
 
@@ -137,6 +140,7 @@ class LocalCopy:
     visible: kernel.CollectionIndex
     is_replica: bool
     extra_sets: dict[bytes, tuple[bytes, bytes]]
+    must_agree: bool = False
     is_detached: bool = False
 
 
@@ -178,6 +182,7 @@ class CollectionReader(Feature):
         self,
         bucket: Bucket,
         wanted: Mapping[CollectionRef, Record],
+        must_agree: Container[bytes],
         quorum_sizes: QuorumSizes,
         deadline_ns: int,
         done: Compared,
@@ -186,6 +191,9 @@ class CollectionReader(Feature):
 
         ``done`` is called once for each reference, perhaps before this returns.
 
+        Args:
+            must_agree: The digests of the keys in which an update has found nothing to change. A replica that
+                lacks a write is repaired before it counts, so that later reads see what the update has seen.
         Returns:
             The digests of the keys that get such a request. It compares the key's record, too, so the caller
             need not read that.
@@ -199,7 +207,9 @@ class CollectionReader(Feature):
             key_record = wanted[reference]
             hashed_key = HashedKey(bucket, key_record.key, key_record.name, key_record.digest)
             task = asyncio.get_running_loop().create_task(
-                self._by_parts(hashed_key, reference, quorum_sizes, deadline_ns, done)
+                self._by_parts(
+                    hashed_key, reference, key_record.digest in must_agree, quorum_sizes, deadline_ns, done
+                )
             )
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -210,7 +220,7 @@ class CollectionReader(Feature):
         )
         if not may_have_hints:
             return self._comparison.compare(
-                self._batches.routes, bucket, wanted, quorum_sizes, done, by_parts
+                self._batches.routes, bucket, wanted, must_agree, quorum_sizes, done, by_parts
             )
         for reference in wanted:
             by_parts(reference)
@@ -241,16 +251,16 @@ class CollectionReader(Feature):
         self,
         hashed_key: HashedKey,
         reference: CollectionRef,
+        must_agree: bool,
         quorum_sizes: QuorumSizes,
         deadline_ns: int,
         done: Compared,
     ) -> None:
         """Run the comparison by parts for one collection, and pass its result or error to ``done``."""
-        _, kind, cleared_at = reference
         result: ReadOutcome | LocalCopy | SadikError
         try:
             async with self._comparison_slots:
-                result = await self._quorum_read(hashed_key, kind, cleared_at, quorum_sizes, deadline_ns)
+                result = await self._quorum_read(hashed_key, reference, must_agree, quorum_sizes, deadline_ns)
         except SadikError as failure:
             result = failure
         except Exception:
@@ -328,11 +338,18 @@ class CollectionReader(Feature):
         return sets
 
     async def _quorum_read(
-        self, hashed_key: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
+        self,
+        hashed_key: HashedKey,
+        reference: CollectionRef,
+        must_agree: bool,
+        quorum_sizes: QuorumSizes,
+        deadline_ns: int,
     ) -> LocalCopy | ReadOutcome:
         """Read a collection from R replicas. Returns this node's merged copy, or ``CLEARED_LATER``."""
         quorum = ReadQuorum(self._batches.routes, hashed_key, quorum_sizes)
+        _, kind, cleared_at = reference
         local = await self._local_copy(hashed_key, kind, cleared_at)
+        local.must_agree = must_agree
         quorum.count_own(local.visible.is_whole)
         if quorum.is_met:
             return local
@@ -400,10 +417,17 @@ class CollectionReader(Feature):
             stale = self._merge(node, hashed_key, local, differences.items)
             # ``stale`` has the sets that the other node lacks. A fallback is no replica, and gets no repair.
             if stale and is_primary:
-                payload = encode_items(stale, READ_REPAIR)
-                self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
+                await self._repair(node, stale, is_awaited=local.must_agree)
             parts = parts[differences.taken :]
         return True
+
+    async def _repair(self, node: NodeId, items: Sequence[Item], *, is_awaited: bool) -> None:
+        """Send a primary the version sets that it lacks. If awaited, raises unless it stores them all."""
+        if not is_awaited:
+            payload = encode_items(items, READ_REPAIR)
+            self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
+        elif set(await pushes.push(self._peers, node, items, "read")) != {pushes.STORED}:
+            raise Unavailable("it lacks a write, and cannot store it")
 
     def _merge(
         self,

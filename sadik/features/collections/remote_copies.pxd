@@ -10,6 +10,6 @@ cdef class SentFingerprints:
 @cython.final
 cdef class RemoteCopies:
     cdef public Py_ssize_t read_rounds
-    cdef public set confirmed_records, confirmed_collections
+    cdef public set confirmed_records, confirmed_collections, divergent
     cdef public dict sets, collections, unstored, leader_metadata, failed, refused
     cdef public object deadline_error

@@ -100,6 +100,7 @@ class RemoteCopies:
         read_rounds: How often other nodes were asked.
         confirmed_records, confirmed_collections: The records and the collections that are confirmed, and are
             not requested again.
+        divergent: The digests of the records on which the replicas have disagreed.
         sets: By digest, version sets that the local replica may lack.
         collections: By digest, collections that the local replica does not have completely.
         unstored: By a key's digest, the full names of the elements in ``sets`` that a quorum read of its
@@ -115,6 +116,7 @@ class RemoteCopies:
         self.read_rounds = 0
         self.confirmed_records: set[bytes] = set()
         self.confirmed_collections: set[CollectionRef] = set()
+        self.divergent: set[bytes] = set()
         self.sets: dict[bytes, bytes] = {}
         self.collections: dict[bytes, kernel.CollectionIndex] = {}
         self.unstored: dict[bytes, list[bytes]] = {}

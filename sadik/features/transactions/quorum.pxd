@@ -52,6 +52,7 @@ cdef class QuorumReplication:
     @cython.locals(pending=PendingReads)
     cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
+    cdef list _unreplicated_reads(self, Transaction transaction, options)
     cpdef routing_token(self, Bucket bucket)
     @cython.locals(batch=Batch)
     cpdef _take_records(self, PendingReads pending, deadline_ns, PendingBatch answered, newer_sets)
@@ -62,3 +63,4 @@ cdef class QuorumReplication:
 cdef _note_confirmed(RemoteCopies copies, list records)
 @cython.locals(record=Record)
 cdef list _uncovered(list records, covered)
+cdef set _unchanged_keys(Transaction transaction)

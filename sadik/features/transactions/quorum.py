@@ -280,6 +280,7 @@ class QuorumReplication:
                 covered = self._collections.compare(
                     bucket,
                     transaction.unconfirmed_collections,
+                    _unchanged_keys(transaction) if is_update else frozenset(),
                     quorum_sizes,
                     deadline_ns,
                     pending.take_collection,
@@ -307,6 +308,8 @@ class QuorumReplication:
             newer_sets: By index, the version sets that this node may lack.
         """
         batch, records, copies = answered.batch, pending.records, pending.transaction.copies
+        if answered.divergent:
+            copies.divergent.update([records[i].digest for i in answered.divergent])
         # The routing END marks the records that were skipped, because the batch exceeded the read limit. They
         # stay unconfirmed, so the next run asks for them again.
         has_skipped = batch.has_place(columns.END)
@@ -356,22 +359,35 @@ class QuorumReplication:
             None, or the errors by key if the commit is rejected. Then nothing is stored, and ``done`` is not
             called.
         """
-        records, bucket = transaction.changes(), transaction.bucket
+        records = transaction.changes()
         overrides = None if options is DEFAULT else options
         on_replicated = partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
         may_write_back = is_update and transaction.needs_quorum and not transaction.changes_guards
-        if may_write_back and self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n):
-            read = records_to_write_back(transaction)
-            if read:
-                batches, store, has_written = self._batches, self._store, bool(records)
-                on_replicated = partial(
-                    write_back, batches, store, read, overrides, deadline_ns, on_replicated, has_written
-                )
+        if may_write_back and (read := self._unreplicated_reads(transaction, options)):
+            batches, store, has_written = self._batches, self._store, bool(records)
+            on_replicated = partial(
+                write_back, batches, store, read, overrides, deadline_ns, on_replicated, has_written
+            )
         if not records:
             on_replicated({})
             return None
         return self._updates.commit(records, overrides, deadline_ns, on_replicated, is_update)
+
+    def _unreplicated_reads(self, transaction: Transaction, options: RequestOptions) -> list[Record]:
+        """Return the unchanged records of an update of which a later read may return an older version."""
+        bucket, divergent = transaction.bucket, transaction.copies.divergent
+        if self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n):
+            return records_to_write_back(transaction)
+        if not divergent:
+            return []
+        return [record for record in records_to_write_back(transaction) if record.digest in divergent]
+
+
+def _unchanged_keys(transaction: Transaction) -> set[bytes]:
+    """Return the digests of the keys whose unconfirmed collections a run has read without changing them."""
+    written = transaction.keys_written(0, len(transaction.log))
+    return {record.digest for record in transaction.unconfirmed_collections.values() if record not in written}
 
 
 def _note_confirmed(copies: RemoteCopies, records: list[Record]) -> None:

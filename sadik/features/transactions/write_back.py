@@ -1,9 +1,15 @@
 """Write-back: an update that finds nothing to change replicates the records that it has read.
 
-A DEL that returns 0 may have read the tombstone of an unfinished DEL. If read quorums do not intersect, as
-with ``r=local`` and ``w=each``, other readers would still see the value. The update therefore waits until W
-replicas have the records that it has read. WATCH does the same, or its client could read a value that is
-older than the one it watches. ``quorum.py`` calls this module when it commits.
+A DEL that returns 0 may have read the tombstone of an unfinished or failed DEL, while other readers still see
+the value. The update therefore waits until W replicas have the records that it has read. WATCH does the same,
+or its client could read a value that is older than the one it watches. ``quorum.py`` calls this module when
+it commits.
+
+If read quorums intersect, a record on which all R replicas agree needs no write-back. If they may be
+disjoint, as with ``r=local`` and ``w=each``, every record does.
+
+A command on a whole collection, such as LREM, names no records. Its quorum read repairs the replicas instead
+(``features/collections/quorum_reads.py``).
 """
 
 from __future__ import annotations

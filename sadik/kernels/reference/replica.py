@@ -326,7 +326,8 @@ def apply(
                 batch.routing[i] = ASKING
             key = _CollectionKey(status, view, batch.digest(i)[:8])
         elif status == columns.OK and batch.kinds[i] in ((CLAIM,) if exists else (GET, LOOK, DELETE)):
-            status = columns.NOTHING
+            # The earlier delete of this batch may still miss its quorum.
+            status = columns.AGAIN if batch.kinds[i] == DELETE and writer >= 0 else columns.NOTHING
         elif status == columns.OK and view is not None and batch.kinds[i] == APPEND:
             text = payload if view.value is None else view.value.payload + payload
             if is_typed(current or b"") or len(text) > value_bytes_max or appended >= _APPENDED_MAX:

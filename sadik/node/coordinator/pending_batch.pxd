@@ -13,6 +13,7 @@ cdef class PendingBatch:
     cdef public bint is_fallback, is_sub_batch, is_internal, are_updates
     cdef public Py_ssize_t outstanding, size
     cdef public dict direct_reads, merged, remote_sets
+    cdef public set divergent
     cdef public list answered, reasons, held_runs
     cdef public object routes
     cdef public Tally tally

@@ -108,7 +108,8 @@ class PendingBatch:
         direct_reads: By index of a direct read, the first version set that a replica sent. None if the batch
             has no direct reads.
         merged: By index of a read, its local version set merged with all replies. It has an entry only if the
-            local result may be out of date.
+            local result must be recomputed.
+        divergent: The reads of updates and empty deletes whose quorum has disagreed, or None.
         quorum_results: For the stale-read metric, by index of a read with a late reply. None before the
             first.
         remote_sets: By node and index of a read, that node's version set if it differs from the local one, or
@@ -152,6 +153,7 @@ class PendingBatch:
         self.deferred: DeferredReads | None = None
         self.direct_reads: dict[int, bytes] | None = None
         self.merged: dict[int, bytes] = {}
+        self.divergent: set[int] | None = None
         self.quorum_results: dict[int, QuorumResult] | None = None
         self.remote_sets: dict[NodeId, dict[int, bytes | None]] = {}
         self.answered: list[tuple[NodeId, bytes]] = []

@@ -22,8 +22,8 @@ Terms:
   even. The quorum is *sloppy* if too few of them are up, so that others vote (``quorums/site_quorums.py``).
 - *Ranks* order the sites, lowest first, with one entry per node. ``rule.ranks`` say which site serves a
   bucket, and ``site_ranks()`` are by distance. A *ranking* is unrelated: the nodes that a policy prefers.
-- To *write back* is to replicate what a command has read before answering it. A bucket needs that if two of
-  its read quorums may be disjoint, as with R=1 and W=N (``QuorumSizes.needs_write_back``).
+- To *write back* is to replicate what a command has read before answering it. A bucket always needs that if
+  two of its read quorums may be disjoint, as with R=1 and W=N (``QuorumSizes.needs_write_back``).
 - During rebalancing a partition has two *sides*: its current replicas, and the next ones (``Targets.also``).
 
 Nodes that are not fully usable:

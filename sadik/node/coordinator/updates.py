@@ -229,6 +229,10 @@ class Updates:
             blocked = self._merge_answers(quorum_read.batch, newer_sets)
             for half in self._halves_behind_fence(batch, quorum_read):
                 blocked.setdefault(half, None)
+            for i in quorum_read.divergent or ():
+                # The delete may find nothing, and then needs a write-back.
+                if batch.kinds[i] == columns.DELETE:
+                    blocked.setdefault(batch.digest(i)[:KEY_DIGEST_BYTES], None)
             if blocked:
                 _end_blocked(batch, blocked)
         # This runs the operations that have not been ended above, and delivers the results of all.

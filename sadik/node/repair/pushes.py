@@ -1,4 +1,4 @@
-"""Sends version sets to a replica for hinted handoff, anti-entropy and bucket conversions.
+"""Sends version sets to a replica for hinted handoff, anti-entropy, read repair and bucket conversions.
 
 A *push* is one REPAIRS call on the bulk lane, the connection that carries background traffic. The receiver
 (``node/replica/service.py``) merges the version sets. Its reply has a status byte for each of them, or is
@@ -20,9 +20,9 @@ from sadik.members.view import View
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, Item, encode_items
 from sadik.node.repair.anti_entropy import messages as messages
 
-REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
+REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "read": READ_REPAIR, "conversion": EXCHANGE}
 """The code in the packet header for each reason for a push."""
-TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "conversion": 60_000}
+TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "read": 5_000, "conversion": 60_000}
 """The time-out of a push for each reason. A push of hints waits for a sync."""
 STORED: Final = 0
 """The status of a push for a version set that the receiver has merged, or had already."""

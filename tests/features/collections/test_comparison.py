@@ -98,7 +98,7 @@ class Pair:
             def done(whole: object, outcome: ReadOutcome | None = None) -> None:
                 end.set_result(None if outcome is None else outcome is ReadOutcome.UNCHANGED)
 
-            return CollectionComparison(whole, self.kept(0), (self.wires[1].name,), need, done, done)
+            return CollectionComparison(whole, self.kept(0), (self.wires[1].name,), need, False, done, done)
 
         self.comparisons[0].ask(self.wires[1].name, list(map(comparison, ends)))
         return ends

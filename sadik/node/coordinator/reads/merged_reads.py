@@ -35,7 +35,8 @@ The merge may show that a write was *ineffective*:
 - An element is older than a delete of its key that only other replicas had.
 
 A handler then repeats the command. It also repeats the run's later commands on the same record, to keep their
-order, and reads whose reply only a handler can build. The statuses tell it what to do
+order, reads whose reply only a handler can build, and deletes that need a write-back
+(``_Read._needs_write_back``). The statuses tell it what to do
 (``UnfinishedRun`` in ``api/resp/batching/slow_path.py``):
 
 | the command's write | read | write | the handler |
@@ -157,7 +158,7 @@ class _Read:
         element = name[key_bytes(name) :]
         self.is_element = bool(element)
         self._collection_kind = element[0] if element else 0
-        self._key = key
+        self._key, self._key_at = key, key_at
         self._is_collection_gone = self.is_element and key.kind != self._collection_kind
         self._has_newer_key = self.is_element and key_at in pending.merged
         self._hidden_through = key.cleared_at if self.is_element else pending.bucket(i).flushed_at
@@ -167,6 +168,8 @@ class _Read:
 
     def is_answerable(self) -> bool:
         """Return True if the command's write, if any, is effective, and its reply needs no handler."""
+        if self._needs_write_back():
+            return False
         if self._is_collection_gone:
             # A value of another type is an error. An absent key reads as empty, but hides written elements.
             return not has_value(self._key) and self._write_kind not in (columns.SET, columns.ADD)
@@ -175,6 +178,21 @@ class _Read:
         # ``View.kind`` marks a collection. Only a handler can tell whether it has any element, except that it
         # has none after a DELETE.
         return not self._view.kind or self._write_kind == columns.DELETE
+
+    def _needs_write_back(self) -> bool:
+        """Return True if a delete has found nothing, perhaps only because of a write without a quorum."""
+        batch, divergent = self._batch, self._pending_batch.divergent or ()
+        if self._write_kind != columns.DELETE or batch.set(self._write):
+            return False
+        if not self.is_element:
+            return self._i in divergent
+        if self._i not in divergent and self._key_at not in divergent:
+            return False
+        # A handler runs after the batch's later writes, so none of them may change the key's type. A new
+        # collection has no version set yet, because a sub-batch creates it.
+        if self._is_collection_gone:
+            return memoryview(batch.latest).cast("i")[self._key_at] < self._key_at
+        return not _final_set_after(batch, self._key_at)
 
     def store_result(self) -> None:
         """Replace the result of a read that ``is_answerable``."""

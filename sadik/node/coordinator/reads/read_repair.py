@@ -108,6 +108,8 @@ def merge_differences(
     for position, status, remote_set in differences:
         i = indices[position]
         is_late, is_readable = not undecided[position], status != replica.UNREADABLE
+        if is_readable and not is_late and (pending.is_internal or _precedes_empty_delete(pending.batch, i)):
+            _note_divergence(pending, i)
         # Each ``continue`` ignores the difference: the reply counts, but is neither merged nor repaired.
         if is_late and _has_final_sum(pending.batch, i):
             continue
@@ -136,6 +138,30 @@ def merge_differences(
     if not all(counts_for):
         pending.reasons.append((node, "cannot read its record"))
     return bytes(counts_for)
+
+
+def _note_divergence(pending: PendingBatch, i: int) -> None:
+    """Note that a replica differs, even by a write in flight, because that write may still fail.
+
+    An update that changes nothing must then replicate what it has read, which only a handler can do
+    (``features/transactions/write_back.py``).
+    """
+    if pending.divergent is None:
+        pending.divergent = set()
+    pending.divergent.add(i)
+    if not pending.is_internal:
+        # ``merged_reads.py`` looks only at the keys in ``merged``.
+        pending.merged.setdefault(i, pending.after(i))
+
+
+def _precedes_empty_delete(batch: columns.Batch, i: int) -> bool:
+    """Return True if read ``i`` is the KEY or LOOK of a command whose DELETE has found nothing."""
+    write = i + (2 if batch.kinds[i] == columns.KEY else 1)
+    return (
+        batch.kinds[i] in (columns.KEY, columns.LOOK)
+        and write < batch.count
+        and (batch.kinds[write], batch.status[write]) == (columns.DELETE, columns.NOTHING)
+    )
 
 
 def _last_write(batch: columns.Batch, i: int) -> int:
