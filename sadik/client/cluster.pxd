@@ -23,6 +23,7 @@ cdef class Cluster:
     cdef public bint is_strong, has_resolver
     cdef public Py_ssize_t stale, _refreshes_failed
     cdef object _greeting, _site, _refresher, _names, _retired, _clones
+    cdef Cluster _original
     cdef Py_ssize_t _requests, _retries, _unknown, _refreshes
 
     cdef bint _is_own_loop(self) except -1
@@ -30,6 +31,7 @@ cdef class Cluster:
     @cython.locals(first=Operation, operation=Operation, requests=list)
     cdef _send(self, Pool pool, group, until)
     cdef _record_replies(self, group, list replies, until)
+    @cython.locals(owner=Cluster)
     cpdef _record_reply(self, Operation operation, reply, until)
     cpdef Pool _choose(self, Operation operation)
     @cython.locals(routes=Routes, pool=Pool, best=Pool, cost=double, least=double)

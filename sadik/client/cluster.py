@@ -135,6 +135,7 @@ class Cluster:
         self._seeds = list(dict.fromkeys(seeds))
         self._site = ""
         self._clones: list[Cluster] = []
+        self._original: Cluster | None = None
         self._refresher: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which the client was opened. Its connections work in no other loop."""
@@ -203,9 +204,13 @@ class Cluster:
         self._refresh_requested.set()
 
     def clone(self) -> Cluster:
-        """An unopened copy with its own connections. Closing this ``Cluster`` closes the copy too."""
+        """An unopened copy with its own connections.
+
+        This ``Cluster`` counts the copy's writes with an unknown outcome. Closing it closes the copy too.
+        """
         seeds = sorted(self._pools, key=lambda address: self._pools[address].site != self._site)
         clone = Cluster(seeds, self._greeting, self.limits, self._entropy)
+        clone._original = self
         self._clones = [other for other in self._clones if other._loop is not None] + [clone]
         return clone
 
@@ -369,7 +374,8 @@ class Cluster:
         if isinstance(operation.failure, Unavailable) and not isinstance(operation.failure, TooManyRequests):
             self._refresh_requested.set()
         if operation.writes and getattr(operation.failure, "maybe_applied", False):
-            self._unknown += 1
+            owner = self if self._original is None else self._original
+            owner._unknown += 1
 
     def _should_retry(self, operation: Operation) -> bool:
         """Whether an operation that failed is to be tried again."""

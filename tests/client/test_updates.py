@@ -151,3 +151,12 @@ def test_queue_reports_a_pop_of_unknown_outcome():
         assert raised.value.maybe_applied
 
     assert [command[0] for command in run(scenario, CUT)] == [b"BLPOP"]
+
+
+def test_an_eventually_consistent_queue_counts_a_pop_of_unknown_outcome():
+    async def scenario(opened, nodes):
+        assert await anext(aiter(opened.queue(KEY))) == b"job"
+        assert opened.statistics().unknown == 1
+
+    commands = run(scenario, CUT, b"*2\r\n" + bulk(KEY) + bulk(b"job"), is_strong=False)
+    assert [command[0] for command in commands] == [b"BLPOP", b"BLPOP"]
