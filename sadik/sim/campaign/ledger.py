@@ -220,10 +220,11 @@ class Ledger:
         return earliest_ms
 
     def _may_be_lost(self, write: Call, renewals: Sequence[Call], deadline_ms: float) -> bool:
-        """Whether renewals may not cover a value, because one side of a network partition recreated the key.
+        """Return True if the value of ``write`` may expire at ``deadline_ms`` despite the later ``renewals``.
 
-        A side that has missed the renewals does so after the deadline. A fallback starts a counter anew at
-        any time, and its renewals then carry only its own increments.
+        All renewals must have run during a network partition, in which one side has recreated the key. A side
+        that has missed them does that after the deadline. A fallback does it with any increment, and its
+        renewals then extend only its own increments.
         """
         is_split = partial(self._trial.is_split, self._bucket)
         return all(is_split(renewal.start_ms, renewal.end_ms) for renewal in renewals) and any(

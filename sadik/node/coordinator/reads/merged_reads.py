@@ -191,7 +191,7 @@ class _Read:
         # A handler runs after the batch's later writes, so none of them may change the key's type. A new
         # collection has no version set yet, because a sub-batch creates it.
         if self._is_collection_gone:
-            return memoryview(batch.latest).cast("i")[self._key_at] < self._key_at
+            return last_write_to(batch, self._key_at) < self._key_at
         return not _final_set_after(batch, self._key_at)
 
     def store_result(self) -> None:
@@ -373,11 +373,16 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     return _without_later_writes(merged, local_set, final_set)
 
 
+def last_write_to(batch: columns.Batch, i: int) -> int:
+    """Return the index of the batch's last write to the record of operation ``i``, or -1."""
+    return memoryview(batch.latest).cast("i")[i]
+
+
 def _final_set_after(batch: columns.Batch, i: int) -> bytes:
     """Return the last version set that the batch writes to a read's record after it; ``b""`` if none."""
-    # ``latest`` has the index of the batch's last write to the same record, and ``previous`` that of the
-    # preceding one, or -1. A write may have stored nothing, such as the second of two DELETEs.
-    write, previous_write = memoryview(batch.latest).cast("i")[i], memoryview(batch.previous).cast("i")
+    # ``previous`` has the index of the preceding write to the same record, or -1. A write may have stored
+    # nothing, such as the second of two DELETEs.
+    write, previous_write = last_write_to(batch, i), memoryview(batch.previous).cast("i")
     while write > i:
         if written := batch.set(write):
             return written

@@ -41,6 +41,7 @@ from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.pending_batch import PendingBatch, QuorumResult
 from sadik.node.coordinator.reads.direct_reads import Differences
+from sadik.node.coordinator.reads.merged_reads import last_write_to
 from sadik.node.data.items import Item, is_flushed_or_expired, key_name_of, key_of
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
@@ -164,11 +165,6 @@ def _precedes_empty_delete(batch: columns.Batch, i: int) -> bool:
     )
 
 
-def _last_write(batch: columns.Batch, i: int) -> int:
-    """Return the index of the batch's last write to the record of operation ``i``, or -1."""
-    return memoryview(batch.latest).cast("i")[i]
-
-
 def _is_flushed_since_read(pending: PendingBatch, i: int) -> bool:
     """Return True if this node has learned of a flush since its local read, which changes the result."""
     return pending.bucket(i).flushed_at > memoryview(pending.batch.flushed_at).cast("Q")[i]
@@ -182,7 +178,7 @@ def _has_final_sum(batch: columns.Batch, i: int) -> bool:
     counter, the first and the third have returned 1 and 3, and the second still waits for its quorum. If a
     late reply to the first now brought an unknown increment, the second would return 3 as well.
     """
-    last_write = _last_write(batch, i)
+    last_write = last_write_to(batch, i)
     return last_write >= 0 and batch.kinds[last_write] == columns.ADD
 
 
@@ -329,7 +325,7 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
         repair_key = digest, pending.merged.get(i)
         # If the batch also wrote the key, replicas mostly differ by concurrent writes, which the coordinators
         # of those writes will deliver.
-        last_write = _last_write(batch, i)
+        last_write = last_write_to(batch, i)
         is_written = last_write >= 0 and batch.status[last_write] == columns.OK
         if is_written or repair_key in handled:
             continue
