@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -18,18 +19,19 @@ from tests.network import in_virtual_time
 from tests.sim.campaign.scripted import steps_of, violated, workload_of
 
 CACHE = {"properties": {"evict": True}}
+ABSENCE = {"periods": "fault_periods", "awaits_proofs": True}
 
 
-async def check_history(history_text, *, periods="", **options):
+async def check_history(history_text, *, periods="", until_ms=math.inf, **options):
     """Return the violated laws. The other session takes the steps in capitals.
 
     Puts write the tokens 1, 2 and so on, and may name a TTL. ``sibling`` is a put without a new context.
-    ``stale`` is a read that raises ``StaleRead``, and ``stale1`` is such a read with ``r=1``.
+    ``stale`` is a read that raises ``StaleRead``. ``get1`` and ``stale1`` read with ``r=1``.
     """
     workload = workload_of("logins", **options)
     trial = workload.trial
     for name in periods.split():
-        getattr(trial, name).open(0)
+        getattr(trial, name).spans.append([0, until_ms])
     for name, call, words in steps_of(history_text):
         user, verb = workload._users[name.isupper()], name.lower()
 
@@ -39,13 +41,13 @@ async def check_history(history_text, *, periods="", **options):
                 raise StaleRead.__new__(StaleRead)
             if not call.done:
                 raise Unavailable("has failed", maybe_applied=call.unknown)
-            if verb == "get":
+            if verb.startswith("get"):
                 return SimpleNamespace(values=[f"token{word}".encode() for word in words])
             return None if verb == "sibling" else b"context"
 
         user.session = Mock(get=answer, put=answer, delete=answer)
         trial.now_ms = lambda call=call: call.start_ms
-        workload.rng = Mock(random=lambda verb=verb: float(verb != "stale1"))
+        workload.rng = Mock(random=lambda verb=verb: float(not verb.endswith("1")))
         if verb == "flush":
             trial.flushes["b"].append(call)
         elif verb in ("put", "sibling", "delete"):
@@ -116,11 +118,25 @@ async def test_session_never_goes_back_in_time(history, law):
         ("put 0, get 10", {"awaits_proofs": True}, Law.KEPT),
         ("put 0, get 10", {"periods": "split", "awaits_proofs": True}, None),
         ("put 0, delete 10, get 20 1", {"periods": "split", "awaits_proofs": True}, None),
+        ("put 0, get1 10", ABSENCE, None),
+        ("put 0, PUT 10, get1 20, get 30 1 2", ABSENCE, None),
+        ("put 0, get 10", ABSENCE, Law.KEPT),
+        ("put 0, get1 10", {"periods": "fault_periods"}, Law.KEPT),
+        ("put 0, get1 10", {"awaits_proofs": True}, Law.KEPT),
+        ("put 0, delete 10, get1 20 1", ABSENCE, Law.GONE),
+        ("put 0, DELETE 10, get 20, get1 30 1", ABSENCE, Law.GONE),
     ],
 )
 @in_virtual_time
 async def test_properties_and_faults_excuse_only_what_they_explain(history, options, law):
     assert await check_history(history, **options) == {law} - {None}
+
+
+@in_virtual_time
+async def test_a_miss_during_a_network_partition_is_no_removal():
+    options = {"periods": "split", "until_ms": 26, "awaits_proofs": True}
+    assert await check_history("put 0, PUT 10, get 20, get 30 1 2", **options) == set()
+    assert await check_history("put 0, delete 10, get 20, get 30 1", **options) == {Law.GONE}
 
 
 class EmptySession:

@@ -114,7 +114,7 @@ class Logins(Workload):
 
         read = await self._python.run(self._python.begin("get", key, f"r={r}"), get)
         if read.done:
-            self._check_read(user.keys[key], key, read)
+            self._check_read(user.keys[key], key, read, is_quorum=r is None)
         elif is_stale:
             self._check_stale(key, read, is_quorum=r is None)
             self._forget(user, key)
@@ -129,7 +129,7 @@ class Logins(Workload):
         if not (may_be_stale or any(write.unknown for write in self._writes[key])):
             self._report(Law.ENDS, f"{read} raised StaleRead, although a quorum had all writes of the key")
 
-    def _check_read(self, memory: _Memory, key: str, read: Call) -> None:
+    def _check_read(self, memory: _Memory, key: str, read: Call, *, is_quorum: bool) -> None:
         self.trial.verdict.counts["checked reads"] += 1
         shown = [value.decode() for value in read.reply.values]
         for name in shown:
@@ -148,9 +148,11 @@ class Logins(Workload):
             token = self._tokens[name]
             if may_evict or token.write.start_ms + token.ttl_ms - self._margin_ms <= read.end_ms:
                 continue
+            if self._is_unchecked(read) or (not is_quorum and self._spans_absence(token.write, read)):
+                continue
             if self._has_rival(key, token.write, read):
                 memory.removed[name] = read
-            elif not self._is_unchecked(read):
+            else:
                 self._report(
                     Law.KEPT, f"{read} lacks {name}, which the session had seen in {memory.live[name]}"
                 )
@@ -170,6 +172,13 @@ class Logins(Workload):
     def _is_unchecked(self, read: Call) -> bool:
         """Return True if tombstones may have been purged on one side of a network partition."""
         return self.trial.plan.awaits_proofs and self.trial.is_split(self.bucket, read.start_ms, read.end_ms)
+
+    def _spans_absence(self, write: Call, read: Call) -> bool:
+        """Return True if one node may have been cut off since a write, and have purged tombstones alone.
+
+        That node can answer a read with ``r=1``, and the session takes the missing value for a purged one.
+        """
+        return self.trial.plan.awaits_proofs and self.trial.fault_periods.covers(write.end_ms, read.end_ms)
 
     def _report(self, law: Law, text: str) -> None:
         self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket)
