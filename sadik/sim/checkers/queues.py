@@ -18,6 +18,7 @@ class _QueueHistory:
         takes: The pops and waits that got a job.
         looks: The successful reads of the whole queue (LRANGE).
         finals: Those of ``looks`` that were sent after healing.
+        abandoned: The waits whose client got no reply. The node may push the job of each back to the head.
     """
 
     def __init__(self, oracle: Oracle, key: bytes) -> None:
@@ -33,6 +34,9 @@ class _QueueHistory:
             request for request in self.all if request.verb == "browse" and request.outcome == "done"
         ]
         self.finals = [read for read in self.looks if oracle.is_final(read)]
+        self.abandoned = [
+            request for request in self.all if request.verb == "wait" and request.outcome == "unknown"
+        ]
 
 
 def _queues(oracle: Oracle) -> Iterator[_QueueHistory]:
@@ -84,7 +88,8 @@ def no_job_comes_twice(oracle: Oracle) -> list[Violation]:
 def jobs_are_in_the_order_of_time(oracle: Oracle) -> list[Violation]:
     """E8: jobs are queued in the order of their pushes, within the clock skew.
 
-    Without faults, no pop skips an older job that stays in the queue.
+    Only jobs that were pushed back to the head are exempt. Without faults, no pop skips an older job that
+    stays in the queue.
     """
     violations: list[Violation] = []
     for queue in _queues(oracle):
@@ -94,12 +99,17 @@ def jobs_are_in_the_order_of_time(oracle: Oracle) -> list[Violation]:
                 return False
             return until(pushes[job]) + oracle.timestamp_skew_ms < pushes[other].start_ms
 
-        for read in queue.looks:
-            for first, second in combinations(read.jobs, 2):
-                if is_older(second, first):
-                    text = f"{read.node} shows {first.decode()} before the older {second.decode()}"
-                    violations.append(Violation("E8", text, (), queue.key))
-                    break
+        pushed_back: set[bytes] = set()
+        for read in sorted(queue.looks, key=until):
+            swapped = [(job, later) for job, later in combinations(read.jobs, 2) if is_older(later, job)]
+            if not swapped:
+                continue
+            first, second = swapped[-1]
+            # Every job up to the last one that is out of order must have been pushed back.
+            pushed_back.update(read.jobs[: read.jobs.index(first) + 1])
+            if len(pushed_back) > sum(wait.start_ms < read.end_ms for wait in queue.abandoned):
+                text = f"{read.node} shows {first.decode()} before the older {second.decode()}"
+                violations.append(Violation("E8", text, (), queue.key))
         taken = {take.jobs[0] for take in queue.takes}
         left = [job for read in queue.finals[:1] for job in read.jobs if job not in taken]
         for take in queue.takes:

@@ -110,6 +110,27 @@ def test_elements_are_put_back_if_the_client_disconnects_during_its_first_pop(li
     run(scenario())
 
 
+def test_elements_of_several_disconnected_clients_all_return_to_the_head():
+    """Each is pushed separately, so their order may change."""
+
+    async def scenario():
+        async with Cluster(3) as cluster:
+            other = (await served(cluster))["n2"]
+            await other.call(*words("rpush q a b c"))
+            cluster.delay = lambda: 0.05
+            lost = [cluster.connect("n3") for _ in range(2)]
+            for client in lost:
+                client.send(command(*words("blpop q 0")))
+            await cluster.pass_s(0.01)
+            for client in lost:
+                client.transport.abort()
+            await cluster.pass_s(2)
+            *head, last = decode(await other.call(*words("lrange q 0 -1")))
+            assert (sorted(head), last) == ([b"a", b"b"], b"c")
+
+    run(scenario())
+
+
 def test_blocking_time_does_not_count_for_the_slow_log():
     async def scenario():
         async with Cluster(1) as cluster:

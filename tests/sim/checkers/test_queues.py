@@ -72,6 +72,28 @@ def test_jobs_are_in_push_order_within_the_clock_skew():
     assert violations(jobs_are_in_the_order_of_time, *swapped, skew_ms=50) == []
 
 
+def abandoned(at_ms, verb="wait"):
+    return request(at_ms, verb, outcome="unknown")
+
+
+@pytest.mark.parametrize(
+    ("requests", "is_valid"),
+    [
+        ((abandoned(30), final_browse(b"b", b"a", b"c")), True),
+        ((abandoned(30), abandoned(31), final_browse(b"c", b"b", b"a")), True),
+        ((abandoned(30), request(40, "browse", b"b", b"a"), final_browse(b"b", b"a")), True),
+        ((abandoned(30), final_browse(b"c", b"b", b"a")), False),
+        ((abandoned(30), final_browse(b"a", b"c", b"b")), False),
+        ((abandoned(30), request(40, "browse", b"b", b"a"), final_browse(b"c", b"a")), False),
+        ((abandoned(30, "pop"), final_browse(b"b", b"a", b"c")), False),
+        ((request(30, "browse", b"b", b"a", b"c"), abandoned(40)), False),
+    ],
+)
+def test_each_abandoned_blocking_pop_may_return_one_job_to_the_head(requests, is_valid):
+    found = violations(jobs_are_in_the_order_of_time, *PUSHES, request(20, "push", b"c"), *requests)
+    assert len(found) == (0 if is_valid else 1)
+
+
 def test_pop_skips_a_job_only_after_a_fault():
     skipping = (*PUSHES, request(20, "pop", b"b"), final_browse(b"a"))
     assert violations(jobs_are_in_the_order_of_time, *skipping) == ["client 0 popped b before the older a"]
