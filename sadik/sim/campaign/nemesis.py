@@ -151,6 +151,8 @@ class Nemesis(Faults):
         names = rng.sample(list(trial.ports), min(trial.plan.absent, len(trial.ports) - 1))
         await trial.wait(rng.uniform(0.5, 2))
         trial.fault_periods.open(trial.now_ms())
+        if is_cut:
+            trial.absence_cut.open(trial.now_ms())
         self._disruptive_acts.append("absence")
         paths = [path for name in names for path in self._paths_of(name) if not {*path} <= {*names}]
         async with self._reserving(*names):
@@ -204,6 +206,7 @@ class Nemesis(Faults):
                 trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
         for periods in (
             trial.fault_periods,
+            trial.absence_cut,
             trial.sloppy,
             trial.split,
             trial.events_unreliable,

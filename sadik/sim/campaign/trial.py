@@ -71,6 +71,7 @@ class Trial:
         ports: The nodes that clients may contact, including those that are down.
         is_over: Whether the workloads should stop.
         fault_periods: The fault periods, each from the start of an act until the cluster has recovered.
+        absence_cut: The fault periods in which the absent nodes are cut off, but keep running.
         sloppy: The periods in which two quorums of an eventually consistent bucket may not intersect, because
             a fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for a
@@ -112,7 +113,7 @@ class Trial:
         self.slowest_ms = plan.link_ms
         self.fence_ms: Callable[[], float] = lambda: 0
         self.fault_periods, self.sloppy, self.split = Periods(), Periods(), Periods()
-        self.events_unreliable, self.site_cut_only = Periods(), Periods()
+        self.events_unreliable, self.site_cut_only, self.absence_cut = Periods(), Periods(), Periods()
         self.sloppy_local = {
             bucket.name: Periods() for bucket in plan.buckets if bucket.properties.get("r") == "local"
         }

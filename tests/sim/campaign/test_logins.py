@@ -19,7 +19,7 @@ from tests.network import in_virtual_time
 from tests.sim.campaign.scripted import steps_of, violated, workload_of
 
 CACHE = {"properties": {"evict": True}}
-ABSENCE = {"periods": "fault_periods", "awaits_proofs": True}
+ABSENCE = {"periods": "fault_periods absence_cut", "awaits_proofs": True}
 
 
 async def check_history(history_text, *, periods="", until_ms=math.inf, **options):
@@ -121,7 +121,8 @@ async def test_session_never_goes_back_in_time(history, law):
         ("put 0, get1 10", ABSENCE, None),
         ("put 0, PUT 10, get1 20, get 30 1 2", ABSENCE, None),
         ("put 0, get 10", ABSENCE, Law.KEPT),
-        ("put 0, get1 10", {"periods": "fault_periods"}, Law.KEPT),
+        ("put 0, get1 10", {"periods": "fault_periods absence_cut"}, Law.KEPT),
+        ("put 0, get1 10", {"periods": "fault_periods", "awaits_proofs": True}, Law.KEPT),
         ("put 0, get1 10", {"awaits_proofs": True}, Law.KEPT),
         ("put 0, delete 10, get1 20 1", ABSENCE, Law.GONE),
         ("put 0, DELETE 10, get 20, get1 30 1", ABSENCE, Law.GONE),

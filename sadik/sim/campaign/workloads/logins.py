@@ -178,7 +178,7 @@ class Logins(Workload):
 
         That node can answer a read with ``r=1``, and the session takes the missing value for a purged one.
         """
-        return self.trial.plan.awaits_proofs and self.trial.fault_periods.covers(write.end_ms, read.end_ms)
+        return self.trial.plan.awaits_proofs and self.trial.absence_cut.covers(write.end_ms, read.end_ms)
 
     def _report(self, law: Law, text: str) -> None:
         self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket)
