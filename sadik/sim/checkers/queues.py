@@ -7,7 +7,7 @@ from itertools import combinations
 
 from sadik.sim.checkers.key_history import until
 from sadik.sim.checkers.oracle import Oracle, Violation
-from sadik.sim.clients.queues import QueueRequest
+from sadik.sim.clients.replies import TIMED_OUT
 
 
 class _QueueHistory:
@@ -18,7 +18,7 @@ class _QueueHistory:
         takes: The pops and waits that got a job.
         looks: The successful reads of the whole queue (LRANGE).
         finals: Those of ``looks`` that were sent after healing.
-        abandoned: The waits whose client got no reply. The node may push the job of each back to the head.
+        abandoned: The waits whose client timed out and disconnected. The node may have pushed a job back.
     """
 
     def __init__(self, oracle: Oracle, key: bytes) -> None:
@@ -35,8 +35,15 @@ class _QueueHistory:
         ]
         self.finals = [read for read in self.looks if oracle.is_final(read)]
         self.abandoned = [
-            request for request in self.all if request.verb == "wait" and request.outcome == "unknown"
+            request for request in self.all if request.verb == "wait" and request.reason == TIMED_OUT.reason
         ]
+        self._skew_ms = oracle.timestamp_skew_ms
+
+    def is_older(self, job: bytes, other: bytes) -> bool:
+        """Return True if one job was certainly pushed before another."""
+        if not {job, other} <= self.pushes.keys():
+            return False
+        return until(self.pushes[job]) + self._skew_ms < self.pushes[other].start_ms
 
 
 def _queues(oracle: Oracle) -> Iterator[_QueueHistory]:
@@ -88,36 +95,36 @@ def no_job_comes_twice(oracle: Oracle) -> list[Violation]:
 def jobs_are_in_the_order_of_time(oracle: Oracle) -> list[Violation]:
     """E8: jobs are queued in the order of their pushes, within the clock skew.
 
-    Only jobs that were pushed back to the head are exempt. Without faults, no pop skips an older job that
-    stays in the queue.
+    Each abandoned wait may move one job. Without faults, no pop skips an older job that stays in the queue.
     """
-    violations: list[Violation] = []
-    for queue in _queues(oracle):
+    return [
+        Violation("E8", text, (), queue.key)
+        for queue in _queues(oracle)
+        for text in (*_disordered_reads(queue), *_skipping_pops(oracle, queue))
+    ]
 
-        def is_older(job: bytes, other: bytes, pushes: dict[bytes, QueueRequest] = queue.pushes) -> bool:
-            if not {job, other} <= pushes.keys():
-                return False
-            return until(pushes[job]) + oracle.timestamp_skew_ms < pushes[other].start_ms
 
-        pushed_back: set[bytes] = set()
-        for read in sorted(queue.looks, key=until):
-            swapped = [(job, later) for job, later in combinations(read.jobs, 2) if is_older(later, job)]
-            if not swapped:
-                continue
-            first, second = swapped[-1]
-            # Every job up to the last one that is out of order must have been pushed back.
-            pushed_back.update(read.jobs[: read.jobs.index(first) + 1])
-            if len(pushed_back) > sum(wait.start_ms < read.end_ms for wait in queue.abandoned):
-                text = f"{read.node} shows {first.decode()} before the older {second.decode()}"
-                violations.append(Violation("E8", text, (), queue.key))
-        taken = {take.jobs[0] for take in queue.takes}
-        left = [job for read in queue.finals[:1] for job in read.jobs if job not in taken]
-        for take in queue.takes:
-            skipped = [job for job in left if is_older(job, take.jobs[0])]
-            if skipped and oracle.all_connected(0, take.end_ms):
-                text = (
-                    f"client {take.client} popped {take.jobs[0].decode()} before the older "
-                    f"{skipped[0].decode()}"
-                )
-                violations.append(Violation("E8", text, (), queue.key))
-    return violations
+def _disordered_reads(queue: _QueueHistory) -> Iterator[str]:
+    early: set[bytes] = set()
+    late: set[bytes] = set()
+    for read in sorted(queue.looks, key=until):
+        swapped = [(job, older) for job, older in combinations(read.jobs, 2) if queue.is_older(older, job)]
+        early.update(job for job, _ in swapped)
+        late.update(older for _, older in swapped)
+        # Either the early jobs have moved forward, or the late ones backward.
+        moved = min(len(early), len(late))
+        allowed = sum(wait.start_ms < read.end_ms for wait in queue.abandoned)
+        if swapped and moved > allowed:
+            job, older = swapped[0]
+            excess = f"; {moved} jobs moved after {allowed} abandoned waits" if allowed else ""
+            yield f"{read.node} shows {job.decode()} before the older {older.decode()}{excess}"
+
+
+def _skipping_pops(oracle: Oracle, queue: _QueueHistory) -> Iterator[str]:
+    taken = {take.jobs[0] for take in queue.takes}
+    left = [job for read in queue.finals[:1] for job in read.jobs if job not in taken]
+    for take in queue.takes:
+        job = take.jobs[0]
+        skipped = [older for older in left if queue.is_older(older, job)]
+        if skipped and oracle.all_connected(0, take.end_ms):
+            yield f"client {take.client} popped {job.decode()} before the older {skipped[0].decode()}"

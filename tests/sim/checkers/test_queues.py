@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from sadik.sim.checkers import Oracle
 from sadik.sim.checkers.queues import jobs_are_in_the_order_of_time, no_job_comes_twice, no_job_is_lost
 from sadik.sim.clients.queues import QueueRequest
+from sadik.sim.clients.replies import TIMED_OUT
 from sadik.sim.history import Fault, History, Phase, Setup
 
 FINAL_MS = 1000
@@ -73,25 +76,26 @@ def test_jobs_are_in_push_order_within_the_clock_skew():
 
 
 def abandoned(at_ms, verb="wait"):
-    return request(at_ms, verb, outcome="unknown")
+    return replace(request(at_ms, verb, outcome="unknown"), reason=TIMED_OUT.reason)
 
 
 @pytest.mark.parametrize(
     ("requests", "is_valid"),
     [
-        ((abandoned(30), final_browse(b"b", b"a", b"c")), True),
-        ((abandoned(30), abandoned(31), final_browse(b"c", b"b", b"a")), True),
+        ((abandoned(30), abandoned(31), final_browse(b"b", b"a", b"c")), True),
+        ((abandoned(30), final_browse(b"c", b"a", b"b")), True),
+        ((abandoned(30), final_browse(b"b", b"c", b"a")), True),
         ((abandoned(30), request(40, "browse", b"b", b"a"), final_browse(b"b", b"a")), True),
         ((abandoned(30), final_browse(b"c", b"b", b"a")), False),
-        ((abandoned(30), final_browse(b"a", b"c", b"b")), False),
-        ((abandoned(30), request(40, "browse", b"b", b"a"), final_browse(b"c", b"a")), False),
+        ((abandoned(30), request(40, "browse", b"b", b"a"), final_browse(b"c", b"b")), False),
         ((abandoned(30, "pop"), final_browse(b"b", b"a", b"c")), False),
+        ((request(30, "wait", outcome="unknown"), final_browse(b"b", b"a")), False),
         ((request(30, "browse", b"b", b"a", b"c"), abandoned(40)), False),
     ],
 )
-def test_each_abandoned_blocking_pop_may_return_one_job_to_the_head(requests, is_valid):
-    found = violations(jobs_are_in_the_order_of_time, *PUSHES, request(20, "push", b"c"), *requests)
-    assert len(found) == (0 if is_valid else 1)
+def test_each_abandoned_blocking_pop_may_move_one_job(requests, is_valid):
+    history = (*PUSHES, request(20, "push", b"c"), *requests)
+    assert len(violations(jobs_are_in_the_order_of_time, *history, faults=[SPLIT])) == (0 if is_valid else 1)
 
 
 def test_pop_skips_a_job_only_after_a_fault():
