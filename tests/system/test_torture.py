@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from sadik.sim.campaign.verdict import Verdict
-from sadik.sim.checkers import judge
-from sadik.sim.history import End, decode_lines
+from sadik.sim.checkers import Oracle, judge
+from sadik.sim.history import End, Run, decode_lines
 from sadik.sim.runtime.loop import run as run_simulated
 from sadik.study.histories.accesses import Access
 from tests.system.cluster_harness import Cluster, ClusterNode
@@ -210,6 +210,20 @@ def test_a_node_may_exit_only_to_refuse_a_corrupted_disk(fault: str, last_words:
     fake.cluster[0].running, fake.cluster[0].last_words = False, last_words
     fake._machines.start("n1")
     assert bool(fake.found) != ((fault, last_words) == ("flip", "CorruptRecord"))
+
+
+def test_nodes_are_disconnected_until_their_logs_show_a_new_link(fake: Round) -> None:
+    """The nodes reconnect up to a second after a network partition has ended."""
+    fake.history.runs[:] = [Run("n1", 1000)]
+    fake.cluster[0].log.write_text(
+        "1970-01-01T00:00:02.000Z info sadik.members node n2 is up\n"
+        "1970-01-01T00:00:05.000Z info sadik.members node n2 is down: silent\n"
+        "1970-01-01T00:00:07.000Z info sadik.members node n2 is up\n"
+    )
+    fake._read_logs()
+    oracle = Oracle(fake.history)
+    connected = [oracle.all_connected(at_ms, at_ms) for at_ms in (1500, 3000, 6000, 8000)]
+    assert connected == [False, True, False, True]
 
 
 def test_a_round_injects_every_fault_kind_and_only_one_node_loses_data(

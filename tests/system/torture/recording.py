@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
+from collections.abc import Iterator, Sequence
+from datetime import datetime
 from typing import Final
 
 from sadik.sim.checkers import Violation
-from sadik.sim.history import Fault, FaultKind, History, Recovery, Run
+from sadik.sim.history import Fault, FaultKind, History, Recovery, Run, Suspicion
 from tests.system.cluster_harness import Cluster
 from tests.system.torture import disks
 from tests.system.torture.network import Network
@@ -18,6 +21,23 @@ _INSPECTED: Final = 0.3
 """The share of restarts before which the node's disk is read."""
 _REFUSALS: Final = ("CorruptRecord", "node metadata is unreadable")
 """The messages of a node that refuses to start on a corrupted disk."""
+_LINK_CHANGE: Final = re.compile(r"^(\S+) info sadik\.members node (\S+) is (up|down)\b", re.MULTILINE)
+_GOSSIP_MS: Final = 250
+"""A node counts a peer as up within this time of the new link."""
+
+
+def suspicions_in(log: str, by: str, runs: Sequence[Run]) -> Iterator[Suspicion]:
+    """The periods in which a node's log shows no link to a peer. They outlast the fault that caused them."""
+    down_since_ms: dict[str, float] = {}
+    for timestamp, peer, state in _LINK_CHANGE.findall(log):
+        at_ms = datetime.fromisoformat(timestamp).timestamp() * 1000
+        if state == "down":
+            down_since_ms.setdefault(peer, at_ms)
+            continue
+        # A node starts without links.
+        starts_ms = [run.start_ms for run in runs if run.node == by and run.start_ms <= at_ms]
+        since_ms = down_since_ms.pop(peer, max(starts_ms, default=at_ms))
+        yield Suspicion(by, peer, since_ms, at_ms, at_ms + _GOSSIP_MS)
 
 
 class RecordingMachines(RealMachines):

@@ -38,7 +38,7 @@ from sadik.sim.records.trace import EventLog
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.torture import disks
 from tests.system.torture.network import Network
-from tests.system.torture.recording import RecordingMachines
+from tests.system.torture.recording import RecordingMachines, suspicions_in
 from tests.system.torture.schedule import KILLS, LOSSES, OUTAGES, DenseNemesis
 
 ROUNDS_PER_CLUSTER: Final = 3
@@ -381,10 +381,11 @@ class Round:
             bound.value = max(bound.value, value)
 
     def _read_logs(self) -> None:
-        """Check that no node has logged an unexpected error."""
+        """Record the nodes' suspicions, and check that no node has logged an unexpected error."""
         for node in self.cluster.nodes:
-            text = node.log.read_bytes()[self._log_starts[node.name] :]
-            at = text.find(b"Traceback (most recent call last)")
+            text = node.log.read_bytes()[self._log_starts[node.name] :].decode(errors="replace")
+            self.history.suspicions += suspicions_in(text, node.name, self.history.runs)
+            at = text.find("Traceback (most recent call last)")
             if at >= 0:
-                shown = text[at : at + 2000].decode(errors="replace")
+                shown = text[at : at + 2000]
                 self.found.append(Violation("X", f"{node.name} logged an exception: {shown}"))
