@@ -25,7 +25,7 @@ from keydir_table cimport (
     table_bytes,
 )
 from record cimport (
-    FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX,
+    FLAG_DEAD_, FLAG_REMOVED_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX,
     crc32c_prepare, index_entry, record_bytes, record_flags, record_header, record_name_length, record_salt,
     record_salt_set,
 )
@@ -1345,7 +1345,7 @@ cdef class Keydir:
             body = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>name_length + probe.header.value_length)
             probe.target = <uint8_t*>PyBytes_AS_STRING(body)
             if guard_run(read_name_and_body, &probe) == 0 and probe.intact:
-                flags = record_flags(&probe.header) & ~FLAG_STEP_
+                flags = record_flags(&probe.header) & FLAG_DEAD_
                 return digest, probe.header.space, flags, body[:name_length], body[name_length:]
         return digest, self.spaces[slot.space].number, FLAG_DEAD_ if slot.meta & SLOT_DEAD else 0, b"", None
 

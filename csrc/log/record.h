@@ -26,6 +26,7 @@
 #define FLAG_SYSTEM_ 4u
 #define FLAG_STEP_ 8u
 #define FLAG_UNREADABLE_ 16u
+#define FLAG_CONTINUED_ 32u
 #define FLAG_MARK_ 64u
 #define FLAG_FOOTER_ 128u
 

@@ -13,7 +13,8 @@ cdef extern from "record.h" nogil:
     const uint32_t RECORD_NAME_MAX
     const uint32_t RECORD_VALUE_MAX
     const uint64_t RECORD_SEQ_MAX
-    const uint32_t FLAG_REMOVED_, FLAG_DEAD_, FLAG_SYSTEM_, FLAG_STEP_, FLAG_UNREADABLE_, FLAG_MARK_, FLAG_FOOTER_
+    const uint32_t FLAG_REMOVED_, FLAG_DEAD_, FLAG_SYSTEM_, FLAG_STEP_, FLAG_UNREADABLE_, FLAG_CONTINUED_
+    const uint32_t FLAG_MARK_, FLAG_FOOTER_
 
     ctypedef struct record_salt:
         uint32_t mark

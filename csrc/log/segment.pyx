@@ -9,8 +9,8 @@ from libc.string cimport memchr, memcpy, memset
 
 from buffers cimport acquire
 from record cimport (
-    FLAG_DEAD_, FLAG_FOOTER_, FLAG_MARK_, FLAG_STEP_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_NAME_MAX,
-    RECORD_SEQ_MAX, RECORD_VALUE_MAX, crc32c_extend, crc32c_hardware_there, crc32c_prepare, crc32c_use,
+    FLAG_CONTINUED_, FLAG_DEAD_, FLAG_FOOTER_, FLAG_MARK_, FLAG_STEP_, FLAG_UNREADABLE_, RECORD_HEADER,
+    RECORD_NAME_MAX, RECORD_SEQ_MAX, RECORD_VALUE_MAX, crc32c_extend, crc32c_hardware_there, crc32c_prepare, crc32c_use,
     index_entry, record_body_crc, record_bytes, record_flags, record_header, record_header_valid,
     record_name_length, record_salt, record_salt_set, record_seal, record_write,
 )
@@ -31,6 +31,7 @@ FLAG_DEAD = 2
 FLAG_SYSTEM = 4
 FLAG_STEP = 8
 FLAG_UNREADABLE = 16
+FLAG_CONTINUED = 32
 FLAG_MARK = 64
 FLAG_FOOTER = 128
 END = 0
@@ -170,13 +171,13 @@ cdef class Codec:
             acquire(value_offsets, &views[5], 8 * (count + 1), "value_offsets"); taken = 6
             acquire(spaces, &views[6], 4 * count, "spaces"); taken = 7
             acquire(flags, &views[7], count, "flags"); taken = 8
-            return self.write_batch(offset, seq, count, views, FLAG_STEP_ if step else 0)
+            return self.write_batch(offset, seq, count, views, step)
         finally:
             while taken:
                 taken -= 1
                 PyBuffer_Release(&views[taken])
 
-    cdef bytes write_batch(self, uint64_t offset, uint64_t seq, Py_ssize_t count, Py_buffer* views, uint32_t added):
+    cdef bytes write_batch(self, uint64_t offset, uint64_t seq, Py_ssize_t count, Py_buffer* views, bint step):
         cdef const uint8_t* digests = <const uint8_t*>views[0].buf
         cdef const uint8_t* names = <const uint8_t*>views[1].buf
         cdef const int64_t* starts = <const int64_t*>views[2].buf
@@ -188,6 +189,7 @@ cdef class Codec:
         cdef uint64_t total = 0, at = 0, written = 0
         cdef Py_ssize_t i
         cdef int64_t length
+        cdef uint32_t added
         cdef uint8_t* target
         cdef bytes out
         if offsets[0] < 0 or offsets[count] > views[4].len:
@@ -212,6 +214,8 @@ cdef class Codec:
             length = offsets[i + 1] - offsets[i]
             if length == 0:
                 continue
+            written -= 1
+            added = FLAG_STEP_ if step else FLAG_CONTINUED_ if written else 0
             record_write(target + at, &self.salt, offset + at, seq, digests + 16 * i, spaces[i], flags[i] | added,
                          names + starts[i], <uint32_t>lengths[i], values + offsets[i], <uint32_t>length)
             at += RECORD_HEADER + <uint64_t>lengths[i] + <uint64_t>length

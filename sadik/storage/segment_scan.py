@@ -5,13 +5,14 @@ Sync marks and a footer that the scan meets move that offset forward. Records be
 Readable records after it are left in ``SegmentScan.unproven``, and recovery keeps them as the segment's tail.
 
 Unreadable bytes before the offset are corruption, and are reported. After it they are a torn write, and are
-dropped silently, unless the disk returned a read error for them.
+dropped silently, unless the disk returned a read error for them. If the tail ends within a batch, the batch's
+readable records are dropped too.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from sadik.kernels import segment
 from sadik.storage.log_files import (
@@ -20,6 +21,7 @@ from sadik.storage.log_files import (
 )
 from sadik.storage.segment_file import (
     DATA_START,
+    LOG,
     Gap,
     Segment,
     SpanReader,
@@ -28,6 +30,8 @@ from sadik.storage.segment_file import (
     unpack_entry,
     walk,
 )
+
+_CONTINUED: Final = bytes(flags for flags in range(256) if flags & segment.FLAG_CONTINUED)
 
 
 @dataclass(slots=True)
@@ -102,6 +106,9 @@ class SegmentScan:
             if self.proven > self.indexed_up_to or scan.stop <= self.proven:
                 self._index_proven()
         self._judge_holes()
+        # A copy keeps the flags of its records, but not their batches.
+        if self.unproven and source.header.kind == LOG:
+            self._drop_unfinished_batch()
 
     def _extend_proof(self, scan: segment.Scan) -> None:
         self.proven = max(self.proven, scan.durable)
@@ -156,3 +163,19 @@ class SegmentScan:
             else:
                 kept.append(entries[start : start + segment.INDEX_ENTRY_BYTES])
         return b"".join(kept)
+
+    def _drop_unfinished_batch(self) -> None:
+        """Drop the last records of the tail, if the last record of their batch was never written.
+
+        They may be a part of a commit, such as a delete without the elements that replace the key's value.
+        """
+        entries = b"".join(self.unproven)
+        flags = entry_flags(entries)
+        kept = len(flags.rstrip(_CONTINUED))
+        if kept == len(flags):
+            return
+        first, last = unpack_entry(entries, kept), unpack_entry(entries, len(flags) - 1)
+        # After a read error, the rest of the batch may exist.
+        if not self.reader.failed_within(first.offset, self.source.size):
+            self.recovery.log.torn_bytes += last.offset + last.length - first.offset
+            self.unproven = [entries[: kept * segment.INDEX_ENTRY_BYTES]] if kept else []

@@ -235,16 +235,14 @@ def test_encode_batch_equals_encoding_each_record_with_a_value(
     rows: list[tuple[bytes, bytes, bytes, int, int]],
 ) -> None:
     codec = native.Codec(SALT)
-    expected = b""
-    seq = 5
-    for digest, name, value, space, flags in rows:
-        if value:
-            expected += codec.encode(128 + len(expected), seq, digest, name, value, space, flags)
-            seq += 1
+    expected, stored = b"", [row for row in rows if row[2]]
+    for number, (*record, flags) in enumerate(stored):
+        continued = 32 if number < len(stored) - 1 else 0
+        expected += codec.encode(128 + len(expected), 5 + number, *record, flags | continued)
     assert codec.encode_batch(128, 5, *packed(rows)) == expected
     assert reference.Codec(SALT).encode_batch(128, 5, *packed(rows)) == expected
     expected_as_step = b""
-    for seq, (*record, flags) in enumerate((row for row in rows if row[2]), 5):
+    for seq, (*record, flags) in enumerate(stored, 5):
         expected_as_step += codec.encode(128 + len(expected_as_step), seq, *record, flags | native.FLAG_STEP)
     for twin in (codec, reference.Codec(SALT)):
         assert twin.encode_batch(128, 5, *packed(rows), step=True) == expected_as_step

@@ -36,6 +36,7 @@ from tests.node import (
     test_cluster_hints,
     test_cold_reads,
     test_contexts_and_ttls,
+    test_crashed_commits,
     test_histories_behind,
     test_layout_steps,
     test_refused_commits,
@@ -73,6 +74,7 @@ _CLAIMS = _SCENARIO_TESTS | {
     for module in (
         test_backpressure,
         test_cluster_hints,
+        test_crashed_commits,
         test_exclusion,
         test_metadata_changes,
         test_layout_steps,

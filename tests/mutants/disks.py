@@ -157,6 +157,14 @@ def names_are_not_synced() -> Iterator[None]:
         yield
 
 
+@mutant("D2", claims=("test_a_commit_that_was_written_in_part_has_no_effect",))
+def a_part_of_a_batch_survives() -> Iterator[None]:
+    """A process dies while it appends a commit, and recovery keeps the first records. The key's old elements
+    are then hidden, and the new ones are missing."""
+    with replaced(segment_scan.SegmentScan, "_drop_unfinished_batch", lambda self: None):
+        yield
+
+
 @mutant("L1", claims=("test_writers_wait_for_a_slow_disk_only_while_compaction_is_behind",))
 def writers_outrun_compaction() -> Iterator[None]:
     """Compaction waits for each sync of a slow disk, and writers do not. The log grows without a limit."""

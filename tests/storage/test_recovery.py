@@ -11,6 +11,7 @@ from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import LOG, SegmentHeader, segment_name
+from sadik.testing.suites.engine_calls import write_batch
 from tests.storage.log_scenario import DIRECTORY, as_version_1, contents, digest, open_log
 from tests.storage.small_log import COUNT, FIRST, NEWEST, SNAPSHOT, outcomes, value, written
 
@@ -154,6 +155,27 @@ def test_every_truncation_of_a_crashed_segment_is_a_prefix_of_the_history() -> N
         engine.close()
         assert contents(open_log(copy)) == {**found, digest(50): b"v"}
     assert lengths == set(range(len(history) - 1))
+
+
+@pytest.mark.parametrize("padding", [0, 4096])
+def test_batch_that_a_crash_has_cut_short_is_dropped_for_good(padding: int) -> None:
+    """A killed process may have written any prefix. After a power cut, zeros may follow it."""
+    files = SimFiles()
+    engine = open_log(files)
+    write_batch(engine, [(digest(number), b"n", b"old", 0, 0) for number in range(3)])
+    old, start = contents(engine), len(files.content(FIRST))
+    # The last operation has no value, and so no record.
+    write_batch(engine, [(digest(number), b"n", b"new" * (number < 4), 0, 0) for number in range(1, 5)])
+    new, end = contents(engine), len(files.content(FIRST))
+    files.kill()
+    for length in range(start, end + 1):
+        copy = files.fork()
+        copy.open(FIRST, write=True).truncate(length)
+        copy.open(FIRST, write=True).write_at(bytes(padding), length)
+        for _ in range(2):
+            engine = open_log(copy)
+            assert (contents(engine), engine.losses) == (new if length == end else old, 0)
+            engine.close()
 
 
 def test_zeros_or_garbage_behind_the_last_record_are_no_damage() -> None:

@@ -32,7 +32,6 @@ from sadik.kernels.reference import segment as segment_kernel
 from sadik.kernels.reference.segment import (
     FLAG_DEAD,
     FLAG_REMOVED,
-    FLAG_STEP,
     FLAG_SYSTEM,
     FLAG_UNREADABLE,
     INDEX_ENTRY_BYTES,
@@ -609,7 +608,7 @@ class Keydir:
             record = self._record(digest, key)
         except CorruptRecord:
             return digest, key.space, FLAG_DEAD if key.dead else 0, b"", None
-        return digest, record.space, record.flags & ~FLAG_STEP, record.name, record.value
+        return digest, record.space, record.flags & FLAG_DEAD, record.name, record.value
 
     def entries(
         self, digests: Buffer, bytes_max: int = (1 << 30) - 1

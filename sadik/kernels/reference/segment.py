@@ -21,9 +21,9 @@ from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import Buffer
 
 __all__ = [
-    "BROKEN", "END", "FLAG_DEAD", "FLAG_FOOTER", "FLAG_MARK", "FLAG_REMOVED", "FLAG_STEP", "FLAG_SYSTEM",
-    "FLAG_UNREADABLE", "INDEX_ENTRY_BYTES", "MORE", "PATHS", "RECORD_HEADER_BYTES", "SEQ_MAX", "Codec",
-    "Record", "Scan", "crc32c", "use_path",
+    "BROKEN", "END", "FLAG_CONTINUED", "FLAG_DEAD", "FLAG_FOOTER", "FLAG_MARK", "FLAG_REMOVED", "FLAG_STEP",
+    "FLAG_SYSTEM", "FLAG_UNREADABLE", "INDEX_ENTRY_BYTES", "MORE", "PATHS", "RECORD_HEADER_BYTES", "SEQ_MAX",
+    "Codec", "Record", "Scan", "crc32c", "use_path",
 ]  # fmt: skip
 
 PATHS: Final[tuple[str, ...]] = ("plain",)
@@ -42,6 +42,8 @@ FLAG_STEP: Final = 8
 """The record belongs to an ``Engine.write_step``. Reads through the keydir do not show this flag."""
 FLAG_UNREADABLE: Final = 16
 """The record's header is valid, but its body is damaged. Only entries have this flag."""
+FLAG_CONTINUED: Final = 32
+"""The next record belongs to the same ``Engine.write_batch``. Reads through the keydir do not show this."""
 FLAG_MARK: Final = 64
 """The record states up to which offset the file is durable. It never becomes an entry."""
 FLAG_FOOTER: Final = 128
@@ -270,6 +272,7 @@ class Codec:
         """Encode a record for each operation whose value is not empty, with rising sequence numbers.
 
         The arguments are those of ``Engine.write_batch``. With ``step`` each record gets ``FLAG_STEP``.
+        Otherwise all but the last get ``FLAG_CONTINUED``.
 
         Raises:
             ValueError: An array is short, a slice lies outside of its buffer, a flag is not the caller's, or
@@ -305,12 +308,13 @@ class Codec:
             name = all_names[starts[i] : starts[i] + lengths[i]]
             value = all_values[offsets[i] : offsets[i + 1]]
             _check_lengths(digest, name, value)
-            rows.append((digest, name, value, all_spaces[i], all_flags[i] | (FLAG_STEP if step else 0)))
+            rows.append((digest, name, value, all_spaces[i], all_flags[i]))
         total = sum(RECORD_HEADER_BYTES + len(row[1]) + len(row[2]) for row in rows)
         _check_bounds(offset, seq, len(rows), total)
         out = b""
-        for number, row in enumerate(rows):
-            out += self._record(offset + len(out), seq + number, *row)
+        for number, (digest, name, value, space, given) in enumerate(rows):
+            added = FLAG_STEP if step else FLAG_CONTINUED if number < len(rows) - 1 else 0
+            out += self._record(offset + len(out), seq + number, digest, name, value, space, given | added)
         return out
 
     def scan(self, data: Buffer, base: int, end: int) -> Scan:

@@ -177,8 +177,9 @@ class Nemesis:
             return False
         if planned.amount % 3 == 0 and node.up:
             # Crash in one of the next disk operations. If none comes, ``_restart`` kills the node.
+            # The square tears a write within its first record, after several, or not at all.
             script = node.disk.script
-            node.disk.crash_before(script.counted + planned.amount % 7, taken=planned.amount % 50)
+            node.disk.crash_before(script.counted + planned.amount % 7, taken=(planned.amount % 41) ** 2)
         else:
             node.kill()
         return True
