@@ -101,6 +101,8 @@ READ_BYTES_MAX = 16 * 1024 * 1024
 """The stored bytes that one batch may read. Operations beyond that wait until its replies are sent."""
 _REFILL = "refill"
 """The name of the stored value that preserves ``AntiEntropy.is_empty`` across a restart."""
+_UNREPLICATED = "unreplicated"
+"""The name of the stored value that tells the next run that some writes may have neither copies nor hints."""
 
 
 class Node:
@@ -478,6 +480,7 @@ class Node:
         # seed has sent, it has lost its disk.
         is_lost = self._is_joining and view.me >= 0
         self.anti_entropy.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
+        self.anti_entropy.has_crashed = self.cluster_state.stored.get(_UNREPLICATED) == b"1"
         self._on_view(view)
         if not (is_backup or self.config.storage.accept_old_copy):
             return
@@ -551,6 +554,7 @@ class Node:
         Args:
             peer, resp, http: The addresses of this node that are advertised to other nodes and to clients.
         """
+        self._save_flag(_UNREPLICATED, True)
         self.sync.start()
         self.hint_sync.start()
         self.store.cold_reads.start(self._worker.compute)
@@ -599,6 +603,7 @@ class Node:
         self.takeover.stop()
         self.resume_guard.stop()
         self.batches.quorums.stop()
+        self._save_flag(_UNREPLICATED, self.anti_entropy.may_have_unreplicated)
         for feature in self._features:
             feature.stop()
         # The steps run in reverse order. If one fails, the others still run.
@@ -737,9 +742,13 @@ class Node:
 
     def _on_empty(self, is_empty: bool) -> None:
         """Persist that a refill has begun or ended, and report it to the takeover service."""
-        with contextlib.suppress(StorageError):
-            self.cluster_state.save(_REFILL, b"%d" % is_empty)
+        self._save_flag(_REFILL, is_empty)
         self.takeover.on_refill(is_in_flight=is_empty)
+
+    def _save_flag(self, name: str, is_set: bool) -> None:
+        """Store a flag for the next run. A node whose disk refuses that still starts, serves and stops."""
+        with contextlib.suppress(StorageError):
+            self.cluster_state.save(name, b"%d" % is_set)
 
     def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill:
         return Refill(

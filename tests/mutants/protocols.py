@@ -179,7 +179,7 @@ PROTOCOLS = {
         "node/repair/**/*.py",
         "node/repair/**/test_*.py node/rebalancing/test_refill*.py",
         "node/test_rebalancing_hints.py node/coordinator/test_fallback.py node/rebalancing/test_c*.py "
-        "node/test_cluster_hints.py node/purging/test_partial.py",
+        "node/test_cluster_hints.py node/purging/test_partial.py node/test_crashed_commits.py",
     ),
     "rebalancing": Protocol(
         "node/rebalancing/*.py",

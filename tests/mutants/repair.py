@@ -11,6 +11,7 @@ from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.garbage_collection import collector
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints import owners
 from sadik.node.repair.hints import store as hints
 from sadik.node.repair.hints.handoff import HintedHandoff
@@ -152,6 +153,13 @@ def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
     """A write is merged into a hint that is being delivered. The target confirms the older part, and the
     whole hint is removed."""
     with replaced(owners.HintOwner, "touch", lambda self, digests: None):
+        yield
+
+
+@mutant("C1", claims=("test_a_commit_that_was_not_replicated_spreads_after_the_restart",))
+def a_crash_starts_no_repair() -> Iterator[None]:
+    """A commit that only its coordinator had stored before a crash waits for the periodic round."""
+    with replaced(AntiEntropy, "may_have_unreplicated", False):
         yield
 
 

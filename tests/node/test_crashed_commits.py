@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
+from sadik.config import ClusterConfig
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.node.cluster import DIRECTORY, Cluster, run
 
+PERIODIC = {"exchange_interval_ms": ClusterConfig().exchange_interval_ms}
 FIRST_SEGMENT = f"{DIRECTORY}/log/0000000001.segment"
 CREATE = ["RPUSH q x y"]
 REPLACE = ["MULTI", "DEL q", "SADD q a b c", "EXEC"]
@@ -27,6 +31,21 @@ async def elements(cluster, name):
     return found
 
 
+async def crash_before_replicating(cluster):
+    """Crash the key's coordinator when it alone has stored the commit. Returns its name."""
+    await ask(cluster, "n1", *CREATE)
+    await cluster.pass_s(1)
+    name = cluster.preference(b"q")[0]
+    before, cluster.delay = cluster.local_replica(name), lambda: 0.02
+    send(cluster, name, REPLACE)
+    await cluster.wait_until(lambda: cluster.local_replica(name) != before, "the commit is stored")
+    cluster.cut(name)
+    await cluster.kill(name)
+    cluster.delay = None
+    cluster.network.heal()
+    return name
+
+
 def test_a_commit_that_was_written_in_part_has_no_effect():
     async def scenario():
         async with Cluster(1, engine="log") as cluster:
@@ -41,5 +60,51 @@ def test_a_commit_that_was_written_in_part_has_no_effect():
                 await cluster.restart("n1", files=torn)
                 assert await elements(cluster, "n1") == (NEW if length == end else OLD)
                 cluster.crash("n1")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_commit_that_was_not_replicated_spreads_after_the_restart(nodes):
+    """Meanwhile read repair copies the key's record alone, which hides the old elements."""
+
+    async def scenario():
+        async with Cluster(nodes, engine="log", **PERIODIC) as cluster:
+            name = await crash_before_replicating(cluster)
+            await cluster.restart(name)
+            await ask(cluster, name, "TYPE q")
+            await cluster.pass_s(3)
+            await cluster.kill(name)
+            for other in cluster.running:
+                assert await elements(cluster, other) == NEW
+
+    run(scenario())
+
+
+def test_the_repair_after_a_crash_waits_for_all_nodes_even_through_a_graceful_restart():
+    async def scenario():
+        async with Cluster(3, engine="log", **PERIODIC) as cluster:
+            name = await crash_before_replicating(cluster)
+            absent, _ = cluster.running
+            await cluster.stop(absent)
+            await cluster.restart(name)
+            await cluster.pass_s(3)
+            await cluster.stop(name)
+            await cluster.restart(absent)
+            await cluster.restart(name)
+            await cluster.pass_s(3)
+            assert cluster.equal()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("options", "has_crashed"), [(PERIODIC, False), ({}, True)])
+def test_no_round_follows_a_graceful_restart_or_runs_with_anti_entropy_switched_off(options, has_crashed):
+    async def scenario():
+        async with Cluster(3, engine="log", **options) as cluster:
+            await (cluster.kill if has_crashed else cluster.stop)("n1")
+            node = await cluster.restart("n1")
+            await cluster.pass_s(10)
+            assert node.anti_entropy.rounds_begun == 0
 
     run(scenario())

@@ -12,7 +12,7 @@ pushes the version sets that the peer lacks. This module also receives the peers
 
     kind               runs                              peers              a live peer with waiting hints
     PERIODIC           every ``interval_ms``             with a greater id  is skipped
-    AFTER_LOST_HINTS   after hints were dropped          all                is skipped
+    AFTER_LOST_HINTS   after dropped hints, or a crash   all                is skipped
     URGENT             on request, and while incomplete  all                is compared
 
 A request may name a single partition. A round is *full* if it tries to compare all shared partitions with all
@@ -79,8 +79,8 @@ _REPEAT_S: Final = 15
 _LOSSES_CHECK_MS: Final = 60_000
 """The interval between two checks for lost hints, if periodic rounds are switched off."""
 
-_EMPTY_MS: Final = 500
-"""The wait before the first round of a node that has lost its disk. It doubles with each round."""
+_BACKOFF_MS: Final = 500
+"""The wait before the first round after a crash or the loss of a disk. It doubles with each round."""
 _GAP_MS: Final = 10_000
 """The longest wait between the rounds of a node that lacks some records (``AntiEntropy.note_gap``)."""
 
@@ -126,6 +126,7 @@ class AntiEntropy(BackgroundWorker):
         last_round_for_proof: The number of the last round that counts for a purge proof: it has skipped no
             key, and no live peer with which this node has to initiate. A periodic round qualifies although
             it leaves out the peers with smaller ids, because a proof waits for such a round at every node.
+        has_crashed: An earlier run has crashed, and may have left writes that have neither copies nor hints.
         merges_busy_keys: Rounds also merge the keys that clients are writing to. Tombstone purging sets this.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns an exchange's bulk copier (``rebalancing/refills.py``), or None to copy key by key. It
@@ -189,7 +190,7 @@ class AntiEntropy(BackgroundWorker):
         # `_rounds_finished` when `is_empty` last changed, for the backoff.
         self._rounds_when_empty = 0
         self.on_empty: Listeners[[bool]] = Listeners()
-        self.merges_busy_keys = False
+        self.has_crashed = self.merges_busy_keys = False
         self.refill = refill
         self.accept_lost_regions = accept_lost_regions
         # `HintStore.losses` as of the start of the last successful full round.
@@ -209,10 +210,7 @@ class AntiEntropy(BackgroundWorker):
 
     @property
     def is_empty(self) -> bool:
-        """True if this node has started without the data that the layout assigns to it.
-
-        It stays True until a full round has succeeded, even if the node has records again.
-        """
+        """True from a start without the data that the layout assigns to this node, until a full round."""
         return self._is_empty
 
     @is_empty.setter
@@ -234,6 +232,11 @@ class AntiEntropy(BackgroundWorker):
         # For it this is False during each round. That only delays a demoted node's return until the pause
         # after the round, because takeover demotes no node for it (`takeover/service.py`).
         return self.is_complete or 0 < self.last_round_with_live_peers == self.rounds_begun
+
+    @property
+    def may_have_unreplicated(self) -> bool:
+        """True after a crash until a round has reached all nodes. False if periodic rounds are off."""
+        return self.has_crashed and self._interval_ms > 0 and not self.rounds_with_all_nodes
 
     @property
     def _lacks_data(self) -> bool:
@@ -335,11 +338,10 @@ class AntiEntropy(BackgroundWorker):
             # Jittered, so that the nodes of a cluster started together do not exchange together.
             jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
-            if self.is_empty:
-                pause_ms = min(
-                    pause_ms, _EMPTY_MS << min(self._rounds_finished - self._rounds_when_empty, 16)
-                )
-            elif self._lacks_data:
+            if self.is_empty or self.may_have_unreplicated:
+                attempts = self._rounds_finished - self._rounds_when_empty
+                pause_ms = min(pause_ms, _BACKOFF_MS << min(attempts, 16))
+            if self._lacks_data and not self.is_empty:
                 pause_ms = min(pause_ms, _GAP_MS)
             await woken(self._wake, pause_ms / 1000 * jitter)
             self._wake.clear()
@@ -353,7 +355,7 @@ class AntiEntropy(BackgroundWorker):
         """Return the kind of round that should run without a request, if any."""
         if not self.is_complete:
             return RoundKind.URGENT
-        if self._hints.losses != self._losses_repaired:
+        if self._hints.losses != self._losses_repaired or self.may_have_unreplicated:
             return RoundKind.AFTER_LOST_HINTS
         return RoundKind.PERIODIC if self._interval_ms else None
 
