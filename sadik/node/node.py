@@ -101,8 +101,8 @@ READ_BYTES_MAX = 16 * 1024 * 1024
 """The stored bytes that one batch may read. Operations beyond that wait until its replies are sent."""
 _REFILL = "refill"
 """The name of the stored value that preserves ``AntiEntropy.is_empty`` across a restart."""
-_UNREPLICATED = "unreplicated"
-"""The name of the stored value that tells the next run that some writes may have neither copies nor hints."""
+_UNCLEAN = "unclean"
+"""The name of the stored value that is set while the node runs, so that the next run detects a crash."""
 
 
 class Node:
@@ -480,7 +480,7 @@ class Node:
         # seed has sent, it has lost its disk.
         is_lost = self._is_joining and view.me >= 0
         self.anti_entropy.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
-        self.anti_entropy.has_crashed = self.cluster_state.stored.get(_UNREPLICATED) == b"1"
+        self.anti_entropy.has_crashed = self.cluster_state.stored.get(_UNCLEAN) == b"1"
         self._on_view(view)
         if not (is_backup or self.config.storage.accept_old_copy):
             return
@@ -554,7 +554,7 @@ class Node:
         Args:
             peer, resp, http: The addresses of this node that are advertised to other nodes and to clients.
         """
-        self._save_flag(_UNREPLICATED, True)
+        self._save_flag(_UNCLEAN, True)
         self.sync.start()
         self.hint_sync.start()
         self.store.cold_reads.start(self._worker.compute)
@@ -603,7 +603,7 @@ class Node:
         self.takeover.stop()
         self.resume_guard.stop()
         self.batches.quorums.stop()
-        self._save_flag(_UNREPLICATED, self.anti_entropy.may_have_unreplicated)
+        self._save_flag(_UNCLEAN, self.anti_entropy.needs_crash_repair)
         for feature in self._features:
             feature.stop()
         # The steps run in reverse order. If one fails, the others still run.

@@ -152,7 +152,7 @@ class Engine(Protocol):
     ) -> int:
         """Store the values of a batch in order, all or none. Operations with an empty value are skipped.
 
-        That holds if the process dies meanwhile. Only a power cut may leave a part of the batch.
+        This also holds if the process crashes. Only a power cut may leave a part of the batch.
 
         Args:
             names, name_starts, name_lengths: Slices; int64 each.

@@ -11,7 +11,7 @@ segment. The rest is its **tail**. ``segment_scan.py`` reads the records of each
 * Unreadable bytes in the tail are a torn write. They are dropped without an error.
 * Readable records in the tail are kept. After a failed sync they may be only in the page cache, so the open
   copies them into a new segment and syncs it. A step is kept only if it is complete, and the step before it
-  is kept (``steps.py``). A batch that the tail ends in is dropped.
+  is kept (``steps.py``). An incomplete batch at the end of the tail is dropped.
 
 The index and the snapshots follow Bitcask's keydir and hint files. Unlike this recovery, Bitcask trusts a
 hint file, and skips unreadable data.

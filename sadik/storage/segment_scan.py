@@ -32,6 +32,7 @@ from sadik.storage.segment_file import (
 )
 
 _CONTINUED: Final = bytes(flags for flags in range(256) if flags & segment.FLAG_CONTINUED)
+"""All bytes of flags that include FLAG_CONTINUED, for ``rstrip``."""
 
 
 @dataclass(slots=True)
@@ -106,7 +107,7 @@ class SegmentScan:
             if self.proven > self.indexed_up_to or scan.stop <= self.proven:
                 self._index_proven()
         self._judge_holes()
-        # A copy keeps the flags of its records, but not their batches.
+        # A COPY segment has only live records, so FLAG_CONTINUED means nothing there.
         if self.unproven and source.header.kind == LOG:
             self._drop_unfinished_batch()
 
@@ -165,7 +166,7 @@ class SegmentScan:
         return b"".join(kept)
 
     def _drop_unfinished_batch(self) -> None:
-        """Drop the last records of the tail, if the last record of their batch was never written.
+        """Drop the last records of the tail, if the last record of their batch is missing or torn.
 
         They may be a part of a commit, such as a delete without the elements that replace the key's value.
         """

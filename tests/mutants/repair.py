@@ -159,7 +159,7 @@ def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
 @mutant("C1", claims=("test_a_commit_that_was_not_replicated_spreads_after_the_restart",))
 def a_crash_starts_no_repair() -> Iterator[None]:
     """A commit that only its coordinator had stored before a crash waits for the periodic round."""
-    with replaced(AntiEntropy, "may_have_unreplicated", False):
+    with replaced(AntiEntropy, "needs_crash_repair", False):
         yield
 
 

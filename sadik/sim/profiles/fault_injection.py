@@ -177,7 +177,7 @@ class Nemesis:
             return False
         if planned.amount % 3 == 0 and node.up:
             # Crash in one of the next disk operations. If none comes, ``_restart`` kills the node.
-            # The square tears a write within its first record, after several, or not at all.
+            # A write is cut after 0 to 1,600 bytes. Squaring makes a cut in its first record more likely.
             script = node.disk.script
             node.disk.crash_before(script.counted + planned.amount % 7, taken=(planned.amount % 41) ** 2)
         else:

@@ -190,7 +190,8 @@ class AntiEntropy(BackgroundWorker):
         # `_rounds_finished` when `is_empty` last changed, for the backoff.
         self._rounds_when_empty = 0
         self.on_empty: Listeners[[bool]] = Listeners()
-        self.has_crashed = self.merges_busy_keys = False
+        self.has_crashed = False
+        self.merges_busy_keys = False
         self.refill = refill
         self.accept_lost_regions = accept_lost_regions
         # `HintStore.losses` as of the start of the last successful full round.
@@ -210,7 +211,7 @@ class AntiEntropy(BackgroundWorker):
 
     @property
     def is_empty(self) -> bool:
-        """True from a start without the data that the layout assigns to this node, until a full round."""
+        """True from a start without the data that the layout assigns, until a full round has succeeded."""
         return self._is_empty
 
     @is_empty.setter
@@ -234,7 +235,7 @@ class AntiEntropy(BackgroundWorker):
         return self.is_complete or 0 < self.last_round_with_live_peers == self.rounds_begun
 
     @property
-    def may_have_unreplicated(self) -> bool:
+    def needs_crash_repair(self) -> bool:
         """True after a crash until a round has reached all nodes. False if periodic rounds are off."""
         return self.has_crashed and self._interval_ms > 0 and not self.rounds_with_all_nodes
 
@@ -338,7 +339,7 @@ class AntiEntropy(BackgroundWorker):
             # Jittered, so that the nodes of a cluster started together do not exchange together.
             jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
-            if self.is_empty or self.may_have_unreplicated:
+            if self.is_empty or self.needs_crash_repair:
                 attempts = self._rounds_finished - self._rounds_when_empty
                 pause_ms = min(pause_ms, _BACKOFF_MS << min(attempts, 16))
             if self._lacks_data and not self.is_empty:
@@ -355,7 +356,7 @@ class AntiEntropy(BackgroundWorker):
         """Return the kind of round that should run without a request, if any."""
         if not self.is_complete:
             return RoundKind.URGENT
-        if self._hints.losses != self._losses_repaired or self.may_have_unreplicated:
+        if self._hints.losses != self._losses_repaired or self.needs_crash_repair:
             return RoundKind.AFTER_LOST_HINTS
         return RoundKind.PERIODIC if self._interval_ms else None
 
