@@ -98,8 +98,10 @@ def test_the_repair_after_a_crash_waits_for_all_nodes_even_through_a_graceful_re
     run(scenario())
 
 
-@pytest.mark.parametrize(("options", "has_crashed"), [(PERIODIC, False), ({}, True)])
-def test_no_round_follows_a_graceful_restart_or_runs_with_anti_entropy_switched_off(options, has_crashed):
+@pytest.mark.parametrize(
+    ("options", "has_crashed"), [(PERIODIC, False), ({}, True), ({"exchange_interval_ms": 3_600_000}, True)]
+)
+def test_no_early_round_follows_a_graceful_restart_or_runs_if_rounds_are_off_or_rare(options, has_crashed):
     async def scenario():
         async with Cluster(3, engine="log", **options) as cluster:
             await (cluster.kill if has_crashed else cluster.stop)("n1")

@@ -340,8 +340,9 @@ class AntiEntropy(BackgroundWorker):
             jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
             if self.is_empty or self.needs_crash_repair:
-                attempts = self._rounds_finished - self._rounds_when_empty
-                pause_ms = min(pause_ms, _BACKOFF_MS << min(attempts, 16))
+                # An operator who has made rounds rare does not expect one right after a crash.
+                first_ms = _BACKOFF_MS if self.is_empty else max(_BACKOFF_MS, pause_ms // 120)
+                pause_ms = min(pause_ms, first_ms << min(self._rounds_finished - self._rounds_when_empty, 16))
             if self._lacks_data and not self.is_empty:
                 pause_ms = min(pause_ms, _GAP_MS)
             await woken(self._wake, pause_ms / 1000 * jitter)
