@@ -220,7 +220,13 @@ def check(scene, old, new, fault, status):
     found = {}
 
     def is_old_or_new():
-        found.update(scene.contents(new))
+        try:
+            found.update(scene.contents(new))
+        except redis.ResponseError as error:
+            # A request that is still running can change a key's type between TYPE and the read.
+            if "WRONGTYPE" not in str(error):
+                raise
+            raise AssertionError(error) from error
         wrong = [key for key in new if found[key] not in (old[key], new[key])]
         return wrong == [] or (wrong == [LARGE] and fault == "crash")
 
