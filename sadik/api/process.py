@@ -276,7 +276,7 @@ async def serve(
     drained: Drained | None = None,
     shared: memory.SharedMemoryUsage | None = None,
 ) -> int:
-    """Run a node until a stop signal or a fatal membership error. Return the exit code.
+    """Run a node until a stop signal, or until the cluster rejects it. Return the exit code.
 
     Args:
         events: The result of ``configure_logging``.
@@ -353,7 +353,7 @@ async def serve(
         notify("STOPPING=1")
         log.info("stopping")
     log.info("stopped")
-    return 0 if not node.members.fault else 4
+    return 4 if node.members.fault and not node.members.has_left else 0
 
 
 def _certificates(config: NodeConfig) -> Certificates | None:

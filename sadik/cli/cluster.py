@@ -269,7 +269,7 @@ def leave(session: CliSession, nodes: Sequence[str], final: bool) -> None:
     """Plan to decommission each NODE.
 
     The commit moves its data to other nodes. When rebalancing completes, run `sadik --node ITS-ADDRESS leave
-    --final`, then stop the process.
+    --final`. The node then exits.
     """
     if final == bool(nodes):
         raise click.UsageError("give either NODE or --final")

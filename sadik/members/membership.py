@@ -197,6 +197,11 @@ class Membership:
         """Reason why this node must stop, or empty: it has left, or another process runs under its id."""
         return self._own.fault
 
+    @property
+    def has_left(self) -> bool:
+        """Whether this node has left on request. The ``fault`` that follows is then no failure."""
+        return self._own.record.state == "left"
+
     # Start and stop.
 
     def set_addresses(self, *, peer: str, resp: str, http: str) -> None:
@@ -700,7 +705,7 @@ class Membership:
         before = self._own.fault
         check()
         if self._own.fault != before:
-            log.error("%s", self._own.fault)
+            log.log(logging.INFO if self.has_left else logging.ERROR, "%s", self._own.fault)
             self.on_fault(self._own.fault)
 
     def _connect_members(self) -> None:

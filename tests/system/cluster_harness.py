@@ -250,6 +250,11 @@ class ClusterNode:
         """Send SIGTERM, and return the exit code."""
         assert self.process is not None
         self.process.terminate()
+        return self.wait_exit()
+
+    def wait_exit(self) -> int:
+        """Wait until the process has ended, and return the exit code."""
+        assert self.process is not None
         return self.process.wait(30)
 
     def pause(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.cluster_load import Load, missing, sample
+from tests.system.processes import TIMEOUT_S, live_processes, options
 
 pytestmark = pytest.mark.deep
 
@@ -53,6 +54,20 @@ def test_nodes_join_and_leave_under_load(tmp_path: Path) -> None:
         # A node without partitions keeps no data.
         for node in (cluster[1], fourth):
             wait_until(lambda node=node: node.document("GET", "/v1/status")["keys"] == 0, 60, "space is back")
+
+
+@pytest.mark.parametrize("processes", [1, 2])
+def test_a_decommissioned_node_exits_cleanly_and_cannot_return(tmp_path: Path, processes: int) -> None:
+    """It stops when the other nodes have closed their links. A service manager must see no failure."""
+    with Cluster(tmp_path, 2, options=options(processes)) as cluster:
+        stayer, leaver = cluster.nodes
+        cluster.start()
+        wait_until(lambda: len(live_processes(stayer, "n2")) == processes, TIMEOUT_S, "n2 is a member")
+        leaver.document("POST", "/v1/leave", {})
+        assert leaver.wait_exit() == 0, leaver.log_tail()
+        assert " error " not in leaver.log.read_text()
+        leaver.start(wait=False)
+        assert leaver.wait_exit() == 4
 
 
 @pytest.mark.torture

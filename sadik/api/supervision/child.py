@@ -46,6 +46,7 @@ class ChildState(msgspec.Struct, frozen=True):
         is_arranging: From the first process: more processes, or the layout for them, are still to come.
         is_drained: The process is shutting down, and has answered its own clients.
         is_spare: The process has ended, and its directory holds no data.
+        has_left: The process has ended, and has left the cluster on request.
     """
 
     node: str = ""
@@ -58,6 +59,7 @@ class ChildState(msgspec.Struct, frozen=True):
     is_arranging: bool = False
     is_drained: bool = False
     is_spare: bool = False
+    has_left: bool = False
 
 
 class Child:
@@ -80,8 +82,9 @@ class Child:
         self._is_new = is_new
         self._state = ChildState()
         self._task: asyncio.Task[None] | None = None
-        # The node, and the ticket of its last write, at the moment when it was found to be spare.
-        self._spare: tuple[FullNode, int] | None = None
+        self._node: FullNode | None = None
+        # The ticket of the node's last write, at the moment when it was found to be spare.
+        self._spare_ticket: int | None = None
 
     def run(self, memory: SharedMemoryUsage) -> int:
         """Serve until SIGTERM, or until the process is spare; returns the exit code.
@@ -90,14 +93,14 @@ class Child:
             SadikError, OSError: The node could not start, or its last sync has failed.
         """
         code = process.run(self._config, self._begin, drained=self._drained, shared=memory)
-        if self._spare is not None and not code:
-            node, ticket = self._spare
+        if (node := self._node) is not None and not code:
             # The links are closed now. A write or a layout that came during the stop keeps the directory.
-            self._update_state(is_spare=is_outside(node) and node.store.ticket_last == ticket)
+            is_spare = node.store.ticket_last == self._spare_ticket and is_outside(node)
+            self._update_state(is_spare=is_spare, has_left=node.members.has_left)
         return code
 
     def _begin(self, serving: process.Serving) -> None:
-        node = serving.node
+        node = self._node = serving.node
         self._update_state(
             node=node.identity.node_id,
             cluster=node.identity.cluster,
@@ -163,7 +166,7 @@ class Child:
             await asyncio.sleep(_IDLE_S)
             if is_spare(node):
                 break
-        self._spare = node, node.store.ticket_last
+        self._spare_ticket = node.store.ticket_last
         signal.raise_signal(signal.SIGTERM)
 
     async def _drained(self) -> None:

@@ -285,6 +285,8 @@ class Supervisor:
             # A process that has not installed its handlers yet dies of the stop signal, which is no failure.
             if code and -code not in process.STOP_SIGNALS:
                 self._code = self._code or max(code, 1)
+        elif state.has_left:
+            self._stop()
         elif code < 0:
             self._schedule_restart(slot, f"was killed by {signal.strsignal(-code)} ({-code})", 1)
         else:

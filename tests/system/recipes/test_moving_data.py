@@ -34,7 +34,7 @@ def test_a_cluster_grows_and_shrinks(setting):
         cluster.run(GOALS["sadik leave"])
         cluster.commit_plan()
         cluster.run(GOALS["sadik --node"])
-        assert cluster.named("n2").stop() == 0
+        assert cluster.named("n2").wait_exit() == 0
         cluster.check()
 
         # A node that was started but never joined is stopped.
@@ -78,7 +78,7 @@ def test_other_layout_changes(setting):
         cluster.run(GOALS["sadik replace n2"])
         cluster.commit_plan()
         cluster.run(GOALS["sadik --node"])
-        assert cluster.named("n2").stop() == 0
+        assert cluster.named("n2").wait_exit() == 0
         cluster.check()
 
         cluster.follow(PLACEMENT.blocks[0])

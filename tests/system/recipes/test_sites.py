@@ -46,7 +46,7 @@ def test_three_sites_survive_a_dead_node_and_retire_one_site(setting):
         cluster.run(RETIRE["sadik commit PLAN --wait"])
         for name in ("n2", "n5"):
             cluster.run(RETIRE["sadik --node"], n2=name)
-            assert cluster.named(name).stop() == 0
+            assert cluster.named(name).wait_exit() == 0
         cluster.run("sadik bucket set 0 together=true")
         cluster.check()
 
