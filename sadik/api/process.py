@@ -87,7 +87,7 @@ def run(
     drained: Drained | None = None,
     shared: memory.SharedMemoryUsage | None = None,
 ) -> int:
-    """Run a node until SIGTERM or SIGINT; returns the exit code.
+    """Run a node until a stop signal or a final leave; returns the exit code.
 
     Args:
         on_ready: Called on the event loop once it serves.

@@ -57,7 +57,7 @@ def test_nodes_join_and_leave_under_load(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("processes", [1, 2])
-def test_a_decommissioned_node_exits_cleanly_and_cannot_return(tmp_path: Path, processes: int) -> None:
+def test_a_node_exits_cleanly_after_its_final_leave_and_cannot_return(tmp_path: Path, processes: int) -> None:
     """It stops when the other nodes have closed their links. A service manager must see no failure."""
     with Cluster(tmp_path, 2, options=options(processes)) as cluster:
         stayer, leaver = cluster.nodes
@@ -68,6 +68,33 @@ def test_a_decommissioned_node_exits_cleanly_and_cannot_return(tmp_path: Path, p
         assert " error " not in leaver.log.read_text()
         leaver.start(wait=False)
         assert leaver.wait_exit() == 4
+
+
+_ONLY_SIBLINGS_LEAVE = """
+from sadik.api.http.routes import whole_node
+from sadik.cli.node import main
+
+async def leave(administration):
+    await administration.processes.ask("leave")
+    return administration.members()
+
+whole_node.leave = leave
+raise SystemExit(main())
+"""
+
+
+def test_a_node_fails_if_only_some_of_its_processes_have_left(tmp_path: Path) -> None:
+    (tmp_path / "partial_leave.py").write_text(_ONLY_SIBLINGS_LEAVE)
+    with Cluster(tmp_path, 2, options=options(2)) as cluster:
+        stayer, leaver = cluster.nodes
+        leaver.wrapper, leaver.module = ["env", f"PYTHONPATH={tmp_path}"], "partial_leave"
+        cluster.start()
+        wait_until(lambda: len(live_processes(stayer, "n2")) == 2, TIMEOUT_S, "n2 is a member")
+        leaver.document("POST", "/v1/leave", {})
+        assert leaver.wait_exit() == 4, leaver.log_tail()
+        assert "run `sadik remove n2`" in leaver.log_tail()
+        wait_until(lambda: stayer.document("POST", "/v1/members/remove", {"node": "n2"}), 60, "n2 is removed")
+        assert stayer.members()["n2"] == "left"
 
 
 @pytest.mark.torture

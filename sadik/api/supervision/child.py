@@ -87,7 +87,7 @@ class Child:
         self._spare_ticket: int | None = None
 
     def run(self, memory: SharedMemoryUsage) -> int:
-        """Serve until SIGTERM, or until the process is spare; returns the exit code.
+        """Serve until SIGTERM or a final leave, or until the process is spare; returns the exit code.
 
         Raises:
             SadikError, OSError: The node could not start, or its last sync has failed.
@@ -95,7 +95,8 @@ class Child:
         code = process.run(self._config, self._begin, drained=self._drained, shared=memory)
         if (node := self._node) is not None and not code:
             # The links are closed now. A write or a layout that came during the stop keeps the directory.
-            is_spare = node.store.ticket_last == self._spare_ticket and is_outside(node)
+            ticket = self._spare_ticket
+            is_spare = ticket is not None and is_outside(node) and node.store.ticket_last == ticket
             self._update_state(is_spare=is_spare, has_left=node.members.has_left)
         return code
 

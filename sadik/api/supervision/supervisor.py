@@ -58,7 +58,7 @@ _SIGNALS: Final = (*process.STOP_SIGNALS, *process.IGNORED_SIGNALS)
 
 
 def run(config: NodeConfig, guard: Guard) -> int:
-    """Run a node of one or several processes until SIGTERM or SIGINT; returns the exit code.
+    """Run a node of one or several processes until a stop signal or a final leave; returns the exit code.
 
     Raises:
         SadikError, OSError: The node could not start.
@@ -87,6 +87,7 @@ class _ChildSlot:
         due_ns: When the process is to be started.
         silent_beats: Heartbeats that the process has missed since its last message.
         has_opened: The process has opened its directory at least once.
+        has_left: The process has ended after it left the cluster on request.
     """
 
     number: int
@@ -98,6 +99,7 @@ class _ChildSlot:
     due_ns: int = 0
     silent_beats: int = 0
     has_opened: bool = False
+    has_left: bool = False
 
 
 class Supervisor:
@@ -133,6 +135,10 @@ class Supervisor:
                 self._kill_hanging()
                 self._release_drained()
                 self._announce_if_ready()
+        have_left = [slot.has_left for slot in self._slots.values()]
+        if any(have_left) and not all(have_left):
+            log.error("only some processes have left the cluster; run `sadik remove %s`", self._node)
+            self._code = self._code or _WRONG_FORMAT
         log.info("stopped")
         return self._code
 
@@ -279,6 +285,7 @@ class Supervisor:
         state, slot.channel, slot.state = slot.state, None, ChildState()
         code = os.waitstatus_to_exitcode(os.waitpid(slot.pid, 0)[1])
         self._memory.report(slot.number, 0)
+        slot.has_left = state.has_left
         if state.is_spare:
             self._delete(slot)
         elif self._is_stopping:
