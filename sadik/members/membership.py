@@ -199,7 +199,7 @@ class Membership:
 
     @property
     def has_left(self) -> bool:
-        """Whether this node has left on request. The ``fault`` that follows is then no failure."""
+        """Whether this node has called ``leave``. Peers then reject it, and it stops without an error."""
         return self._own.record.state == "left"
 
     # Start and stop.
